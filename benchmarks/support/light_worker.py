@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock, patch
@@ -98,7 +98,9 @@ class LightWorker:
         self._machine = machine_of(config)
         self._link = CoordinatorLink(config, roster, load_tls(config))
         provider: Any = Mock(spec=["require", "layers"])
-        self._surroundings = job.Surroundings(self._link, roster, load_sources(config), folder, provider)
+        self._surroundings = job.Surroundings(
+            self._link, roster, load_sources(config), folder, provider, partial(asyncio.sleep, 0, roster)
+        )
 
     async def serve(self) -> None:
         """Claims and runs jobs until it is cancelled, with the pauses of a real worker."""

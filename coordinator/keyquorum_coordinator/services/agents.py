@@ -1,7 +1,7 @@
 """The places of a service's agents. Each function is one transaction. An ``agent`` is ``WORKER/INSTANCE``.
 
 A place gives no key and extends no lease: only custodians do that. It lasts as long as the agent's lease, but another
-agent can take it when its holder has fallen silent. Agents of release 0.2 do not report, and never count as silent.
+agent can take it when its holder has fallen silent. An agent that sends no reports never counts as silent.
 
 An update reserves a place in the new version for each agent of the earlier ones. The first agent that can try the new
 version keeps its place. The others go on with their version until the owner revokes it.

@@ -29,7 +29,6 @@ from keyquorum_core.backup.recovery_statement_checks import (
 from keyquorum_core.backup.recovery_statements import (
     NONCE_BYTES,
     NONCE_LIFETIME,
-    TESTIMONY_VERSION,
     CustodianKnowledge,
     KnownEpoch,
     RecoveryStatement,
@@ -370,14 +369,11 @@ class Restoration:
 
     # -- as a peer -------------------------------------------------------------------------------------------------
 
-    def testify(
-        self, subject: str, nonce: bytes, documents: Mapping[str, int], version: int = TESTIMONY_VERSION
-    ) -> tuple[bytes, list[bytes]]:
+    def testify(self, subject: str, nonce: bytes, documents: Mapping[str, int]) -> tuple[bytes, list[bytes]]:
         """This custodian's signed testimony for ``subject`` (DSSE envelope), and operators' documents that are newer
         than ``documents``.
 
-        ``version`` is the requested version of the testimony; older releases know only the first one. Raises
-        ``UNKNOWN_CUSTODIAN`` if the roster does not name ``subject``, and :class:`MalformedError`.
+        Raises ``UNKNOWN_CUSTODIAN`` if the roster does not name ``subject``, and :class:`MalformedError`.
         """
         self._roster.custodian(subject)
         if subject == self._me or len(nonce) != NONCE_BYTES:
@@ -389,8 +385,6 @@ class Restoration:
             )
         now = int(self._clock())
         known = self.known(subject)
-        if version < TESTIMONY_VERSION:
-            known = dataclasses.replace(known, signed=None)
         unproven = self._restore_state.restored or bool(self._restore_state.unheard)
         said = RecoveryStatement(self._me, subject, nonce.hex(), now, unproven, known)
         handed: list[bytes] = []

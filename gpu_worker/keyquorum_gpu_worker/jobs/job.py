@@ -198,7 +198,7 @@ class _Work:
                     self._meeting = Meeting(around, self._job, documents, self._stop)
                     await self._meeting.open(keys)
                     # The coordinator can keep a rank waiting until its roster is replaced or has ended.
-                    roster = await self._newest_roster()
+                    roster = await self._with.newest_roster()
                 self._head_start = head_start_for(around, documents.manifest)
                 combination, grant = await self._obtain_first_key(documents, keys, roster)
             except JobLostError:
@@ -300,7 +300,7 @@ class _Work:
         around = self._with
 
         async def renew() -> QuorumLease:
-            roster = await self._newest_roster()
+            roster = await self._with.newest_roster()
             try:
                 again, grant = await self._obtain_key(documents, keys, roster)
             except KeyquorumError as error:
@@ -321,10 +321,6 @@ class _Work:
 
         self._lose(await keep(lease, renew, said, clock=around.lease_clock, soon=self._renew_now))
 
-    async def _newest_roster(self) -> Roster:
-        around = self._with
-        return around.roster if around.newest_roster is None else await around.newest_roster()
-
     async def _obtain_first_key(
         self, documents: JobDocuments, keys: JobKeys, roster: Roster
     ) -> tuple[Combination, QuorumLease]:
@@ -342,7 +338,7 @@ class _Work:
                 if not await backoff.wait() or self._stop.is_set():
                     raise
                 self._data = JobData(self._with)  # parts and limits must be those of the release that succeeds
-            roster = await self._newest_roster()
+            roster = await self._with.newest_roster()
 
     async def _obtain_key(
         self, documents: JobDocuments, keys: JobKeys, roster: Roster
@@ -488,7 +484,7 @@ class _Work:
                 self._with.said(
                     "the coordinator has no record of the release; asking for the key again", error.as_dict()
                 )
-                await self._obtain_key(documents, keys, await self._newest_roster())
+                await self._obtain_key(documents, keys, await self._with.newest_roster())
                 await self._telemetry.drain(self._with.telling_seconds)
             else:
                 return

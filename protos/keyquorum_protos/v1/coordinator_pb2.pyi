@@ -1350,9 +1350,7 @@ class Job(_message.Message):
     """
     seat: _builtins.str
     small_bytes: _builtins.int
-    """In the answers to Submit and Claim: the size up to which an artifact can be a part of Commit or Complete. If it is
-    0, the coordinator is of an earlier release, and reads neither these fields nor `passed`.
-    """
+    """In the answers to Submit and Claim: the size up to which an artifact can be a part of Commit or Complete."""
     bundle: _builtins.bytes
     """Only for workers, to save calls: the bundle if it is small, and the answer to GetChallenge if it is at hand."""
     detail: _builtins.str
@@ -1363,9 +1361,9 @@ class Job(_message.Message):
     def rosters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
     def checkpoints(self) -> Global___Checkpoints:
-        """For workers: if it is absent, the coordinator is of an earlier release. It then takes neither checkpoints nor live
-        logs, and gives a worker one job at a time. In the answer to Jobs.Get, it lists the checkpoints of a job that has
-        ended without completing. A coordinator that leaves it out there keeps none.
+        """For workers: the job's stored checkpoints. It is always present, because workers of release 0.5 otherwise send no
+        checkpoints and no live log. In the answer to Jobs.Get, it lists the checkpoints of a job that has ended without
+        completing.
         """
 
     @_builtins.property

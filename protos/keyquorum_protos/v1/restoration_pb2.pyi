@@ -100,7 +100,7 @@ class TestifyRequest(_message.Message):
     """The id of the restored custodian."""
     nonce: _builtins.bytes
     version: _builtins.int
-    """The testimony_version from the restored custodian."""
+    """The testimony_version from the restored custodian. Only custodians of release 0.5 read it."""
     @_builtins.property
     def documents(self) -> _containers.RepeatedCompositeFieldContainer[Global___DocumentVersion]:
         """The documents that the restored custodian has. The peer adds newer ones to its answer."""

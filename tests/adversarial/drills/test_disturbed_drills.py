@@ -44,5 +44,5 @@ async def test_a_second_cancel_repeats_no_undoing(scene, monkeypatch):
 
 
 async def test_a_job_that_names_the_canary_fails_no_drill(scene):
-    await scene.running.server.job_requests.jobs.submit(replace(new_job(), key_id=CANARY))
+    await scene.running.server.job_requests.jobs.submit(replace(new_job(), key_id=CANARY), lambda session: None)
     assert (await scene.drill("rotation")).passed

@@ -63,7 +63,7 @@ class OfferingCoordinator:
             for kind, data in self.offered.items()
         ]
         return Interim(
-            Surroundings(self, None, None, None, None),
+            Surroundings(self, None, None, None, None, None),
             pb.Job(checkpoints=pb.Checkpoints(stored=stored)),
             SimpleNamespace(job_id=JOB, manifest=SimpleNamespace(not_after=0, resources=Resources(output_mib=4))),
             SIGNER,

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 async def test_it_erases_no_epoch_that_a_job_needs(scene):
     server = scene.running.server
     await scene.generate("k1", policy=KeyPolicy(retain_seconds=0))
-    await server.job_requests.jobs.submit(new_job())
+    await server.job_requests.jobs.submit(new_job(), lambda session: None)
     await scene.run(await scene.plan(CeremonyKind.ROTATE, "k1"))
     await server.tending.look()
     assert (await server.ceremonies.key("k1", 1)).state == "retired"

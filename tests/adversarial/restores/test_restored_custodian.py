@@ -14,7 +14,6 @@ import pytest
 
 from keyquorum_core.backup.recovery_statements import (
     NONCE_LIFETIME,
-    TESTIMONY_TYPE,
     TESTIMONY_TYPE_2,
     CustodianKnowledge,
     KnownEpoch,
@@ -336,7 +335,5 @@ def test_a_testimony_is_signed_as_what_it_is(committee: Committee) -> None:
     testimony = Said.parse(peek_payload(envelope, TESTIMONY_TYPE_2, "testimony"), TESTIMONY_TYPE_2)
     assert (testimony.custodian, testimony.subject, testimony.restored) == ("de-1", ME, False)
     assert testimony.known.signed == {"key-1": 1}
-    older = committee.nodes["de-1"].restoration.testify(ME, b"n" * 32, {}, version=0)[0]
-    assert Said.parse(peek_payload(older, TESTIMONY_TYPE, "testimony")).known.signed is None
     refused(lambda: committee.nodes["de-1"].restoration.testify("de-1", b"n" * 32, {}), Reason.MALFORMED)
     refused(lambda: committee.nodes["de-1"].restoration.testify("jp-1", b"n" * 32, {}), Reason.UNKNOWN_CUSTODIAN)

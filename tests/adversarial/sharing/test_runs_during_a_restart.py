@@ -80,7 +80,8 @@ def test_a_worker_waits_only_if_the_absent_can_complete_a_quorum(codes, waits):
 @pytest.mark.slow
 async def test_a_job_that_is_cancelled_while_it_waits_asks_for_no_key_again():
     away = RefusedError(Reason.NO_QUORUM, "no key", details={"c-0": "SEALED: no"})
-    work = Mock(_stop=Stop(), _obtain_key=AsyncMock(side_effect=away), _newest_roster=AsyncMock())
+    work = Mock(_stop=Stop(), _obtain_key=AsyncMock(side_effect=away))
+    work._with.newest_roster = AsyncMock()
     asyncio.get_running_loop().call_soon(work._stop.set)
     with pytest.raises(RefusedError, match="no key"):
         await _Work._obtain_first_key(work, Mock(rules=Mock(quorum=QUORUM)), None, None)

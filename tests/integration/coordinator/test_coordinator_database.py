@@ -114,7 +114,7 @@ async def test_a_transaction_that_raises_leaves_no_trace(engine: Engine) -> None
     migrations.upgrade(engine)
     database = Database(engine)
     jobs = JobStore(database)
-    await jobs.submit(JOB)
+    await jobs.submit(JOB, lambda session: None)
 
     def halfway(session: Session) -> None:
         session.get_one(JobRow, JOB.job_id).state = "opened"
@@ -131,7 +131,7 @@ async def test_an_event_that_cannot_be_written_undoes_its_state_change(engine: E
     migrations.upgrade(engine)
     database = Database(engine)
     jobs = JobStore(database)
-    await jobs.submit(JOB)
+    await jobs.submit(JOB, lambda session: None)
 
     def occupy(session: Session) -> None:
         session.add(EventRow(job_id=JOB.job_id, sequence=2, time=0, state="opened", detail=""))
@@ -148,7 +148,7 @@ async def test_a_full_disk_is_a_storage_error_and_the_job_stays_as_it_was(engine
     migrations.upgrade(engine)
     database = Database(engine)
     jobs = JobStore(database)
-    await jobs.submit(JOB)
+    await jobs.submit(JOB, lambda session: None)
 
     def no_more_pages(session: Session) -> None:
         session.execute(text("PRAGMA max_page_count = 1"))
@@ -165,7 +165,7 @@ async def test_reads_go_on_while_a_write_is_under_way(engine: Engine) -> None:
     migrations.upgrade(engine)
     database = Database(engine)
     jobs = JobStore(database)
-    await jobs.submit(JOB)
+    await jobs.submit(JOB, lambda session: None)
     started = asyncio.Event()
     loop = asyncio.get_running_loop()
 
@@ -196,8 +196,8 @@ async def test_a_lock_held_elsewhere_is_a_storage_error(engine: Engine, tmp_path
     other = sqlite3.connect(tmp_path / "c.db", isolation_level=None)
     other.execute("BEGIN IMMEDIATE")
     with pytest.raises(UnavailableError):
-        await JobStore(database).submit(JOB)
+        await JobStore(database).submit(JOB, lambda session: None)
     other.execute("ROLLBACK")
     other.close()
-    await JobStore(database).submit(JOB)
+    await JobStore(database).submit(JOB, lambda session: None)
     database.close()

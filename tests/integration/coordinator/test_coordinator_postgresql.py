@@ -59,7 +59,7 @@ async def scene(server: Postgres) -> AsyncIterator[Scene]:
 
 async def test_a_lost_answer_to_a_commit_is_looked_up(scene: Scene) -> None:
     scene.wire.lose_commits = True
-    assert (await scene.jobs.submit(JOB)).state == "submitted"
+    assert (await scene.jobs.submit(JOB, lambda session: None)).state == "submitted"
     assert await scene.stored()
 
 
@@ -70,16 +70,16 @@ async def test_a_commit_that_cannot_be_looked_up_is_called_unknown(
     await scene.database.write(lambda session: None)
     scene.wire.lose_commits = scene.wire.refuse = True
     with pytest.raises(UnavailableError) as caught:
-        await scene.jobs.submit(JOB)
+        await scene.jobs.submit(JOB, lambda session: None)
     assert "not known" in caught.value.message
     assert "Repeat" in caught.value.next_step
     assert await scene.stored()
     scene.wire.lose_commits = scene.wire.refuse = False
-    assert (await scene.jobs.submit(JOB)).state == "submitted", "repeating it is harmless"
+    assert (await scene.jobs.submit(JOB, lambda session: None)).state == "submitted", "repeating it is harmless"
 
 
 async def test_connections_that_the_server_closed_are_replaced(server: Postgres, scene: Scene) -> None:
-    await scene.jobs.submit(JOB)
+    await scene.jobs.submit(JOB, lambda session: None)
     with server.connect() as connection:
         connection.execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid()")
     assert (await scene.jobs.get(JOB.job_id)).state == "submitted"
@@ -95,7 +95,7 @@ async def test_a_single_query_has_the_limits_and_quotes_its_values(scene: Scene)
 async def test_a_server_that_says_nothing_delays_only_those_who_ask_it(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await scene.jobs.submit(JOB)
+    await scene.jobs.submit(JOB, lambda session: None)
     monkeypatch.setattr(engines, "_ANSWER_SECONDS", 0.5)
     scene.wire.speaks.clear()
     asked = [asyncio.create_task(scene.jobs.get(JOB.job_id))]
@@ -137,7 +137,7 @@ async def test_each_kind_of_request_ends_without_an_answer(scene, monkeypatch, r
 
 async def test_writes_of_several_coordinators_take_turns(scene: Scene) -> None:
     """Each reads and then changes the same row. None of the changes may get lost."""
-    await scene.jobs.submit(JOB)
+    await scene.jobs.submit(JOB, lambda session: None)
     both = scene.jobs, JobStore(scene.direct)
     await scene.jobs.commit(JOB.job_id, b"opening")
     await scene.jobs.claim("w1", JOB.job_id)
@@ -199,7 +199,7 @@ async def test_pgbouncer_in_both_modes(server: Postgres, tmp_path: Path, mode: s
         database = Database(make_engine(url))
         migrations.upgrade(database.engine)
         jobs = JobStore(database)
-        await jobs.submit(JOB)
+        await jobs.submit(JOB, lambda session: None)
         config, first = make_log(tmp_path, ledger_database=url, ledger_checkpoint=url)
         second = open_log(config)
         began = time.monotonic()

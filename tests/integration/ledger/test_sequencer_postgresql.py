@@ -61,7 +61,7 @@ async def test_the_schema_and_a_job_on_postgresql(server: Postgres) -> None:
         assert compare_metadata(MigrationContext.configure(connection), Base.metadata) == []
     database = Database(engine)
     jobs = JobStore(database)
-    assert (await jobs.submit(new_job())).state == "submitted"
+    assert (await jobs.submit(new_job(), lambda session: None)).state == "submitted"
     assert (await jobs.cancel("a" * 26, "done")).state == "cancelled"
     database.close()
 

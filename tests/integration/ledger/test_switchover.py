@@ -74,7 +74,7 @@ async def until_healthy(storage):
 async def test_a_name_that_still_leads_to_the_demoted_primary_leaves_no_connection_there(servers, name):
     with closing(Wire(servers.primary)) as wire, opened(ADDRESS.format(wire.port, name)) as database:
         jobs = JobStore(database)
-        before = await jobs.submit(new_job())
+        before = await jobs.submit(new_job(), lambda session: None)
         servers.switch_over()
         with pytest.raises(UnavailableError, match="is read-only, so it is not the primary"):
             await jobs.get(before.job_id)
@@ -92,7 +92,7 @@ async def test_open_connections_leave_a_server_that_becomes_read_only(servers, n
             for connection in (first, second):
                 connection.execute(text("SET default_transaction_read_only = on"))
                 connection.commit()
-        assert (await soon(lambda: JobStore(database).submit(new_job()))).state == "submitted"
+        assert (await soon(lambda: JobStore(database).submit(new_job(), lambda session: None))).state == "submitted"
         with database.engine.connect() as first, database.engine.connect() as second:
             for connection in (first, second):
                 assert connection.scalar(text("SHOW transaction_read_only")) == "off"
@@ -124,7 +124,7 @@ async def test_a_pgbouncer_in_front_of_each_server_hides_no_promotion(servers, n
         opened(HOST_LISTS["libpq"].format(first, second, name)) as database,
     ):
         servers.switch_over()
-        assert (await soon(lambda: JobStore(database).submit(new_job()))).state == "submitted"
+        assert (await soon(lambda: JobStore(database).submit(new_job(), lambda session: None))).state == "submitted"
         assert port_of(database) == servers.primary.port
 
 
@@ -154,7 +154,7 @@ async def test_a_running_coordinator_writes_its_ledger_and_releases_after_each_s
 async def test_a_database_in_sql_ascii_stores_any_string(servers):
     with opened(servers.primary.database("ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0")) as database:
         jobs = JobStore(database)
-        job = await jobs.submit(new_job())
+        job = await jobs.submit(new_job(), lambda session: None)
         await jobs.cancel(job.job_id, "Zürich … 東京")
         assert "Zürich … 東京" in str(look_up(database.engine, "SELECT detail FROM events"))
 

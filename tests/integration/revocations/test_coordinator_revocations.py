@@ -134,11 +134,12 @@ async def _release(worker: Caller, job: str, evidence: bytes) -> Any:
     return await worker.release(job, evidence)
 
 
-@pytest.mark.parametrize("role", ["owner", "worker"])
-async def test_only_operators_hand_it_over(running: Running, role: str) -> None:
+@pytest.mark.parametrize(("role", "reason"), [("owner", Reason.BULLETIN), ("worker", Reason.ROLE)])
+async def test_only_operators_hand_it_over(running: Running, role: str, reason: Reason) -> None:
     document = signed(running, 1, entry("job", JOB))
-    call = ChangesStub(running.caller(role, "alice").channel).Enter(EnterChangeRequest(content=document))
-    assert (await refusal(call)).reason is Reason.ROLE
+    request = EnterChangeRequest(content=document, question={"nonce": "0" * 32})
+    call = ChangesStub(running.caller(role, "alice").channel).Enter(request)
+    assert (await refusal(call)).reason is reason
     assert await running.server.revocations.document() == b""
 
 

@@ -564,6 +564,10 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer, changes_pb2_grpc.C
             await self.holding("running")
         return pb.ReportResponse(proceed=self.proceed)
 
+    async def AppendLog(self, request: pb.AppendLogRequest, context: Any) -> pb.AppendLogResponse:
+        """Discards the live log. The whole log comes with the outcome."""
+        return pb.AppendLogResponse()
+
     async def Telemetry(self, request: pb.TelemetryRequest, context: Any) -> pb.TelemetryResponse:
         await self.breaking(context)
         if self.lose_records:

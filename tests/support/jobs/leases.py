@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -59,6 +60,7 @@ class Scene:
         surroundings = Surroundings(
             link=self.worker._connect(),
             roster=self.worker._rosters.current,
+            newest_roster=partial(asyncio.sleep, 0, self.worker._rosters.current),
             sources=self.worker._sources,
             provider=self.worker._provider,
             scratch=self.scratch,

@@ -1,7 +1,6 @@
 """The formats of data sets, and sealing without a network."""
 
 import errno
-import hashlib
 import io
 import os
 from dataclasses import replace
@@ -14,7 +13,15 @@ from keyquorum.data.sealed import sealing
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed, replace_header
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, body_digest, encrypt_blocks, plaintext_before, trailer
+from keyquorum_core.datasets.body import (
+    BLOCK_BYTES,
+    MAGIC,
+    block_digest,
+    body_digest,
+    encrypt_blocks,
+    plaintext_before,
+    trailer,
+)
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetDescription, DataSetHeader, make_header
 from keyquorum_core.datasets.listing import read_listing
@@ -49,8 +56,9 @@ def opened(path, out):
     header = read_sealed(path)
     decrypt_sealed(key_of(header), path, out, silent)
     body = path.read_bytes()[len(MAGIC) :][: header.description.body_size]
-    blocks = (hashlib.sha256(body[at : at + BLOCK_BYTES]).digest() for at in range(0, len(body), BLOCK_BYTES))
-    assert body_digest(blocks) == header.description.body_sha256
+    block_hash = header.description.block_hash
+    blocks = (block_digest(body[at : at + BLOCK_BYTES], block_hash) for at in range(0, len(body), BLOCK_BYTES))
+    assert body_digest(blocks, block_hash) == header.description.body_sha256
     return out
 
 

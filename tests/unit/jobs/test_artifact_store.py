@@ -95,7 +95,7 @@ class Setting:
 async def setting(tmp_path: Path) -> AsyncIterator[Setting]:
     engine = engine_of(tmp_path / "c.db")
     database = Database(engine)
-    await JobStore(database).submit(new_job(JOB))
+    await JobStore(database).submit(new_job(JOB), lambda session: None)
     yield Setting(database, Disk(open_objects(str(tmp_path / "objects"))))
     database.close()
 

@@ -173,6 +173,6 @@ async def test_a_worker_ends_its_job_once_and_only_in_a_proper_way(running, requ
 
 async def test_a_worker_without_a_rank_gives_no_statement(requests):
     job, manifest = TEAM.manifest(options=JobOptions(nodes=2))
-    await requests.jobs.submit(new_job(job, manifest))
+    await requests.jobs.submit(new_job(job, manifest), lambda session: None)
     with refusal(Reason.ROLE, f"worker w1 has no rank in the present attempt of job {job}"):
         await WorkerRequests(requests).complete(WORKER, job, b"statement", None)

@@ -95,7 +95,7 @@ class JobStoreMachine(RuleBasedStateMachine):
         engine = engine_of(Path(self.folder.name) / "jobs.db")
         self.database = Database(engine)
         self.restart()
-        self.call(self.jobs.submit(new_job(JOB, not_after=NOT_AFTER)))
+        self.call(self.jobs.submit(new_job(JOB, not_after=NOT_AFTER), lambda session: None))
 
     def teardown(self) -> None:
         self.database.close()
@@ -205,7 +205,7 @@ async def held(tmp_path: Path) -> AsyncIterator[JobStore]:
     engine = engine_of(tmp_path / "c.db")
     database = Database(engine)
     jobs = JobStore(database, clock=lambda: 1000)
-    await jobs.submit(new_job(JOB, not_after=NOT_AFTER))
+    await jobs.submit(new_job(JOB, not_after=NOT_AFTER), lambda session: None)
     await jobs.commit(JOB, b"opening")
     await jobs.claim("w1", JOB)
     yield jobs
@@ -265,7 +265,7 @@ async def test_only_the_holder_s_signs_of_life_keep_a_job(tmp_path: Path) -> Non
     engine = engine_of(tmp_path / "c.db")
     database = Database(engine)
     jobs = JobStore(database, clock=lambda: now, worker_timeout=TIMEOUT)
-    await jobs.submit(new_job(JOB, not_after=NOT_AFTER))
+    await jobs.submit(new_job(JOB, not_after=NOT_AFTER), lambda session: None)
     await jobs.commit(JOB, b"opening")
     await jobs.claim("w1", JOB)
     now += TIMEOUT + 5
@@ -285,7 +285,7 @@ async def test_a_late_first_report_costs_no_attempt_in_a_mass_start_or_at_anothe
     database = Database(engine_of(tmp_path / "c.db"))
     jobs, other = (JobStore(database, clock=lambda: now, worker_timeout=30) for _ in range(2))
     for letter in "abcdefgh"[:claims]:
-        await jobs.submit(new_job(letter * 26))
+        await jobs.submit(new_job(letter * 26), lambda session: None)
         await jobs.commit(letter * 26, b"opening")
         await jobs.claim(f"w-{letter}", letter * 26)
     sweeping = jobs if is_own else other
@@ -301,7 +301,7 @@ async def test_the_first_worker_of_a_mass_start_also_gets_the_whole_timeout(tmp_
     database = Database(engine_of(tmp_path / "c.db"))
     jobs = JobStore(database, clock=lambda: now, worker_timeout=30)
     for letter in "abcdefgh":
-        await jobs.submit(new_job(letter * 26))
+        await jobs.submit(new_job(letter * 26), lambda session: None)
         await jobs.commit(letter * 26, b"opening")
         await jobs.claim(f"w-{letter}", letter * 26)
         now += 2

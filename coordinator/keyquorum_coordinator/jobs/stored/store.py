@@ -209,7 +209,7 @@ class JobStore:
 
     # -- the owner ----------------------------------------------------------------------------------------------------
 
-    async def submit(self, new: NewJob, may: Callable[[Session], None] = lambda session: None) -> StoredJob:
+    async def submit(self, new: NewJob, may: Callable[[Session], None]) -> StoredJob:
         """Store a job. If the job exists, it is returned unchanged.
 
         ``may`` is called in the transaction, and raises for a job that is not allowed. Raises

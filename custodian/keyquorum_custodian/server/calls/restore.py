@@ -42,7 +42,7 @@ class RestorationService(rpc.RestorationServicer):
 
     async def Testify(self, request: pb.TestifyRequest, context: _Context) -> pb.TestifyResponse:
         held = {each.kind: each.version for each in request.documents}
-        testimony, documents = self._node.restoration.testify(request.subject, request.nonce, held, request.version)
+        testimony, documents = self._node.restoration.testify(request.subject, request.nonce, held)
         return pb.TestifyResponse(testimony=testimony, documents=documents)
 
     async def Vouch(self, request: pb.VouchRequest, context: _Context) -> pb.VouchResponse:

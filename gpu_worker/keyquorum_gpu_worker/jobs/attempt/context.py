@@ -38,6 +38,8 @@ class Surroundings:
     sources: Collection
     scratch: Path
     provider: Provider
+    newest_roster: Callable[[], Awaitable[Roster]]
+    """Returns the cluster's newest roster for a lease: the committee can change while a job waits or runs."""
     said: Callable[[str, dict[str, object]], None] = lambda event, values: None
     clock: Callable[[], float] = time.time
     lease_clock: Callable[[], float] = boottime
@@ -54,8 +56,6 @@ class Surroundings:
     """Whether the worker may run other jobs at the same time."""
     draining: Callable[[], bool] = lambda: False
     """Whether the worker will be stopped soon."""
-    newest_roster: Callable[[], Awaitable[Roster]] | None = None
-    """Returns the cluster's newest roster for a lease: the committee can change while a job waits or runs."""
 
     def waits(self, beat: Heartbeat, step: str) -> Waits:
         """Tells the coordinator, and so the owner, why a transfer waits."""

@@ -24,7 +24,7 @@ from keyquorum_gpu_worker.sandbox.runner import JobRun
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.retry import insist
-from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, ignored, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, ignored, to_verify
 
 _LOG_SECONDS: Final = 0.5
 _SLOWING: Final = 0.001  # seconds more after each piece, so that 30 days need less than 100,000 pieces
@@ -68,13 +68,12 @@ class Interim:
         """
         tasks = []
         try:
-            if hint(self._job).HasField("checkpoints"):
-                if checkpoints:
-                    restored = await self._restored(key, folder, user)
-                    tasks.append(asyncio.create_task(restored.keep_saving(folder.path)))
-                    self._saving = restored, tasks[-1]
-                if log:
-                    tasks.append(asyncio.create_task(self._send_log(key.purpose_key("telemetry"))))
+            if checkpoints:
+                restored = await self._restored(key, folder, user)
+                tasks.append(asyncio.create_task(restored.keep_saving(folder.path)))
+                self._saving = restored, tasks[-1]
+            if log:
+                tasks.append(asyncio.create_task(self._send_log(key.purpose_key("telemetry"))))
             yield
         finally:
             self._saving = None

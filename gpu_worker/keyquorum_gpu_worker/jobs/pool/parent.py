@@ -37,12 +37,11 @@ class JobPool:
 
     async def serve(self, ended: Callable[[JobEnd], None]) -> None:
         """As :meth:`Worker.serve`."""
-        most = self._most
         running: set[asyncio.Task[Any]] = set()
         async with asyncio.TaskGroup() as group:
             while not self._draining:
                 running = {task for task in running if not task.done()}
-                if len(running) >= most:
+                if len(running) >= self._most:
                     await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
                     continue
                 claim = self._claim = group.create_task(self._next())
@@ -50,9 +49,6 @@ class JobPool:
                 if claim.cancel() or claim.cancelled():  # there is more room now, or the worker drains
                     continue
                 job = claim.result()
-                most = (
-                    self._most if hint(job).HasField("checkpoints") else 1
-                )  # older coordinators give one job at a time
                 if hint(job).job_id not in self._shares:
                     self._shares[hint(job).job_id] = self._share_for(job)
                     running.add(group.create_task(self._run(job, ended)))
