@@ -6,7 +6,7 @@ from functools import partial
 from unittest.mock import Mock
 
 from keyquorum.addons.gateway.config import parse_config
-from keyquorum.addons.gateway.http import HttpConnection, HttpServer
+from keyquorum.addons.gateway.http import GatewayConnection, HttpServer
 from keyquorum.addons.gateway.transit_bodies import read_request
 from tests.fuzz.target import Target, one_of
 from tests.support.fakes.echo import Echo
@@ -28,7 +28,7 @@ REQUESTS = [
 
 async def _connection(data):
     server = HttpServer(Echo())
-    connection = HttpConnection(server)
+    connection = GatewayConnection(server)
     connection.connection_made(Mock(**{"get_write_buffer_size.return_value": 0, "is_closing.return_value": False}))
     for piece in (data[: len(data) // 2], data[len(data) // 2 :]):
         connection.data_received(piece)

@@ -74,7 +74,7 @@ class JobOrder:
         return self.end or time.time() + DEFAULT_WINDOW
 
 
-class Submission:
+class JobSubmission:
     """Submits one order as a new job."""
 
     def __init__(

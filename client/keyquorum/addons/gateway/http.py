@@ -101,12 +101,12 @@ class HttpServer:
         self.tls = tls
         self.held = 0
         self.stopping = False
-        self.connections: dict[HttpConnection, None] = {}  # the oldest comes first
+        self.connections: dict[GatewayConnection, None] = {}  # the oldest comes first
         self.calls: set[asyncio.Task[None]] = set()
 
     async def start(self, listening: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(lambda: HttpConnection(self), sock=listening)
+        self._server = await loop.create_server(lambda: GatewayConnection(self), sock=listening)
         self._sweeper = loop.create_task(self._sweep())
 
     async def stop(self) -> None:
@@ -138,7 +138,7 @@ class HttpServer:
                 connection.abort()
 
 
-class HttpConnection(asyncio.Protocol):
+class GatewayConnection(asyncio.Protocol):
     """One caller's connection. llhttp calls the methods whose names begin with ``on_``."""
 
     def __init__(self, server: HttpServer) -> None:
