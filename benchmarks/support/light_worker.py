@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock, patch
@@ -99,7 +99,7 @@ class LightWorker:
         self._link = CoordinatorLink(config, roster, load_tls(config))
         provider: Any = Mock(spec=["require", "layers"])
         self._surroundings = job.Surroundings(
-            self._link, roster, load_sources(config), folder, provider, partial(asyncio.sleep, 0, roster)
+            self._link, roster, load_sources(config), folder, provider, lambda: asyncio.sleep(0, roster)
         )
 
     async def serve(self) -> None:

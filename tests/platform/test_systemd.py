@@ -179,7 +179,7 @@ def test_a_refused_pin_reaches_the_module_once(host, people):
     host.run(*user, "mkdir", f"{state}/tokens")
     host.run(*user, "softhsm2-util", "--init-token", "--free", "--label=vault", f"--pin={PIN}", f"--so-pin={PIN}")
     secrets = "--passphrase-file=/etc/passphrase", "--pin-file=/etc/pin"
-    host.run("env", variable, *host.role("ch-1", "reseal", "--to=pkcs11", "--token=vault", *secrets))
+    host.run("env", variable, *host.role("ch-1", "change-lock", "--to=pkcs11", "--token=vault", *secrets))
 
     host.credential("999999999999", "custodian")
     assert host.systemctl("start", "ch-1", check=False).returncode

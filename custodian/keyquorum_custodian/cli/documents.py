@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, printable
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError, printable
 from keyquorum_core.times import moment
 from keyquorum_custodian.cli.options import Directory, Json, PassphraseFile, passphrase_from
 from keyquorum_runtime.terminal.refusals import refusals
@@ -43,30 +43,6 @@ def install(
             from keyquorum_custodian.cli.operators import accept
 
             accept(file, directory, yes, as_json)
-
-
-def install_bulletin(file: _File, directory: Directory, as_json: Json = False) -> None:
-    """Install a signed bulletin, policy bundle or list."""
-    with refusals(as_json):
-        _install(directory, _read(file), as_json)
-
-
-def revoke(file: _File, directory: Directory, as_json: Json = False) -> None:
-    """Install signed revocations, and refuse every other document."""
-    from keyquorum_core.operators.bulletin import peek_bulletin
-
-    with refusals(as_json):
-        envelope = _read(file)
-        kind = peek_bulletin(envelope).kind
-        if kind != "revocations":
-            raise RefusedError(
-                Reason.BULLETIN,
-                "this document contains no revocations",
-                expected="revocations",
-                actual=kind,
-                next_step="Install it with `keyquorum-custodian install`.",
-            )
-        _install(directory, envelope, as_json)
 
 
 def _read(file: Path) -> bytes:

@@ -569,7 +569,7 @@ def test_no_member_believes_a_pilots_document_or_one_from_the_future(scene, memb
         shutil.copy(scene.root / "ch-1/roster.json", scene.root / "main")
         shutil.copy(scene.root / "ch-1/operators.json", scene.root / "main")
         (scene.root / "pilot.json").write_bytes(envelope)
-        assert "cluster id" in scene.coordinator("policy", "install", scene.root / "pilot.json")
+        assert "cluster id" in scene.coordinator("install", scene.root / "pilot.json")
 
 
 @pytest.mark.parametrize("cluster_id", ["0" * 64, ""])

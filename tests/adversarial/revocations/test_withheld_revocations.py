@@ -62,7 +62,7 @@ def take(committee: Committee, folder: Path, version: int, *arguments: str) -> d
     """The custodian's admin runs the command on the file that the operators sent."""
     path = folder / f"revocations-{version}.json"
     path.write_bytes(document(committee, version))
-    done = custodian_command("revoke", path, "--dir", committee.directory(NAME), "--json")
+    done = custodian_command("install", path, "--dir", committee.directory(NAME), "--json")
     out: dict[str, object] = json.loads(done.stdout)
     assert done.returncode == (1 if "error" in out else 0)
     return out

@@ -95,7 +95,7 @@ def test_a_terminal_that_closes_during_reseal_leaves_the_old_passphrase(site):
     process = site.cluster.custodians["is-1"]
     process.stop()
     ours, theirs = pty.openpty()
-    command = [*program("keyquorum-custodian"), "reseal", "--dir", site.layout.custodian("is-1"), "--to", "slip39"]
+    command = [*program("keyquorum-custodian"), "change-lock", "--dir", site.layout.custodian("is-1"), "--to", "slip39"]
     terminal = {"stdin": theirs, "stdout": theirs, "stderr": theirs, "start_new_session": True}
     with subprocess.Popen([*command, "--shares", "3/5"], env=process.environment, **terminal) as reseal:
         os.close(theirs)

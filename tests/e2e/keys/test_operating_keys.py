@@ -158,20 +158,20 @@ def test_one_operator_s_no_stops_it_and_is_told_with_its_name(running: Operated)
     ordered = running.later("key", "rotate", "k3", "--fresh", status=1)
     running.wait_asked("jp-1")
     (request,) = running.pending("jp-1")
-    assert running.custodian("jp-1", "approve", request["request_id"], "--reject", "--yes")["decision"] == "rejected"
+    assert running.custodian("jp-1", "approve", request["request_id"], "--refuse", "--yes")["decision"] == "rejected"
     error = ordered.result(60)["error"]
     assert error["reason"] == "APPROVAL"
     assert "jp-1" in error["message"]
     assert "rejected" in error["message"]
     assert epochs(running, "k3") == {1: "active"}
-    running.custodian("ch-2", "seal")
+    running.custodian("ch-2", "lock")
     with running.connect() as client:
         eventually(lambda: {each.custodian: each.why for each in client.status().custodians}["ch-2"] == "sealed",
                    "ch-2 is seen to be sealed")  # fmt: skip
         sealed = client.status()
         assert sealed.healthy
         assert all(each.lacking == {"ch-2": "sealed"} for each in sealed.keys if each.active)
-    running.custodian("ch-2", "unseal", "--passphrase-file", str(running.layout.passphrase("ch-2")))
+    running.custodian("ch-2", "unlock", "--passphrase-file", str(running.layout.passphrase("ch-2")))
     # A waiting ceremony is cancelled. The operator who ordered it is told the reason.
     ordered = running.later("key", "rotate", "k3", "--fresh", status=1)
     running.wait_asked("ch-2")

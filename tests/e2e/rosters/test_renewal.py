@@ -80,9 +80,9 @@ def test_a_stolen_folder_is_worthless_after_one_command_and_work_goes_on(
     cluster.start([cluster.custodians[VICTIM]])
 
     # The custodian's admin makes new keys while it is running.
-    made = running.custodian(VICTIM, "renew")
+    made = running.custodian(VICTIM, "rekey")
     assert (made["custodian"], made["made"]) == (VICTIM, True)
-    assert running.custodian(VICTIM, "renew") == {**made, "made": False}
+    assert running.custodian(VICTIM, "rekey") == {**made, "made": False}
     card = str(shutil.copy(made["card"], tmp_path / "card.json"))
 
     # The cluster's operators sign, one after the other.

@@ -392,7 +392,7 @@ def test_bulletins_are_accepted_over_the_operator_s_listener_listed_and_never_ro
         made = reference_values(committee, reference_json() | {"max_evidence_age": age}, version)
         path = tmp_path / f"{version}-{age}.json"
         path.write_bytes(sign_bulletin(made, [committee.operator.identity] * signers))
-        done = command("bulletin", "accept", str(path), "--dir", folder, "--json")
+        done = command("install", str(path), "--dir", folder, "--json")
         out: dict[str, Any] = json.loads(done.stdout)
         assert done.returncode == (1 if "error" in out else 0)
         return out
@@ -405,13 +405,13 @@ def test_bulletins_are_accepted_over_the_operator_s_listener_listed_and_never_ro
     assert (committee.directory(NAME) / "bulletins" / "reference-values.json").read_bytes() == (
         tmp_path / "7-601.json"
     ).read_bytes()
-    listed = json.loads(command("bulletin", "list", "--dir", folder, "--json").stdout)["bulletins"]
+    listed = json.loads(command("documents", "--dir", folder, "--json").stdout)["bulletins"]
     assert {each["kind"]: (each["version"], each["problem"]) for each in listed if each["version"]} == {
         "inventory": (1, ""),
         "policy": (1, ""),
         "reference-values": (7, ""),
     }
-    assert "version 7" in command("bulletin", "list", "--dir", folder).stdout
+    assert "version 7" in command("documents", "--dir", folder).stdout
     assert re.search(r"reference-values +version 7", command("status", "--dir", folder).stdout)
 
 
@@ -460,7 +460,7 @@ def test_a_policy_is_installed_at_a_running_custodian_and_left_for_a_stopped_one
     assert file.read_bytes() == (tmp_path / "no-1-2.json").read_bytes()
     done = command("forget-time", "--dir", stopped, "--json", KEYQUORUM_PASSPHRASE=PASSPHRASE)
     assert json.loads(done.stdout)["now"] > 1_700_000_000
-    done = command("policy", "forget-time", "--dir", running, KEYQUORUM_PASSPHRASE=PASSPHRASE)
+    done = command("forget-time", "--dir", running, KEYQUORUM_PASSPHRASE=PASSPHRASE)
     assert done.stderr.startswith("refused: STATE: ")
 
 

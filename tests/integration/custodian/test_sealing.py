@@ -51,7 +51,7 @@ def shares(committee: Committee, tmp_path_factory: pytest.TempPathFactory) -> li
     """The custodian goes from its passphrase to two of three officers, by the command."""
     folder = tmp_path_factory.mktemp("officers")
     done = command(
-        "reseal", "--dir", str(committee.directory(NAME)), "--to", "slip39", "--shares", "2/3",
+        "change-lock", "--dir", str(committee.directory(NAME)), "--to", "slip39", "--shares", "2/3",
         "--share-dir", str(folder), "--json", KEYQUORUM_PASSPHRASE=PASSPHRASE,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
@@ -68,7 +68,7 @@ def word_line(path: Path) -> str:
 
 def officer(committee: Committee, *arguments: str, name: str = NAME, **environment: str) -> dict[str, Any]:
     """One officer's own process; what it prints."""
-    done = command("unseal", "--dir", str(committee.directory(name)), *arguments, "--json", **environment)
+    done = command("unlock", "--dir", str(committee.directory(name)), *arguments, "--json", **environment)
     out: dict[str, Any] = json.loads(done.stdout)
     assert done.returncode == (1 if "error" in out else 0)
     return out
@@ -146,7 +146,7 @@ async def test_officers_unseal_one_by_one_and_the_operator_seals_again(
         assert health == health_pb2.HealthCheckResponse.SERVING
         assert officer(committee, "--share-file", str(shares[0]))["error"]["reason"] == "STATE"
 
-        done = command("seal", "--dir", str(committee.directory(NAME)), "--json")
+        done = command("lock", "--dir", str(committee.directory(NAME)), "--json")
         assert json.loads(done.stdout) == {"sealed": True}
         answer, health = await described(committee, process)
         assert answer.sealed
@@ -228,7 +228,7 @@ def test_a_passphrase_custodian_starts_sealed_and_forgets_when_sealed(committee:
         assert status(committee, name)["sealed"] is False
         if can_read_memory(process.pid):
             assert {"ed25519", "kek"} <= find_in_memory(process.pid, secrets)
-        assert command("seal", "--dir", str(committee.directory(name))).returncode == 0
+        assert command("lock", "--dir", str(committee.directory(name))).returncode == 0
         found = status(committee, name)
         assert (found["sealed"], found["sealing"]["failed_attempts"]) == (True, 0)
         if can_read_memory(process.pid):  # no trace at all, not even in memory that Python has freed
@@ -250,7 +250,7 @@ async def test_a_process_with_its_seeds_in_a_token_is_unsealed_by_the_pin_and_se
     pin.write_text(PIN + "\n")
     pin.chmod(0o600)
     arguments = ["--to", "pkcs11-seeds", "--token", token.label, "--pin-file", str(pin)]
-    done = command("reseal", "--dir", str(folder), *arguments, "--json", KEYQUORUM_PASSPHRASE=PASSPHRASE)
+    done = command("change-lock", "--dir", str(folder), *arguments, "--json", KEYQUORUM_PASSPHRASE=PASSPHRASE)
     assert json.loads(done.stdout)["scheme"] == "pkcs11-seeds"
     peer = committee.open("is-1")
     process = start_custodian_process(folder, "", arguments=["--locked"])

@@ -44,7 +44,7 @@ def test_the_same_card_comes_out_of_a_running_and_a_stopped_custodian(tmp_path: 
     assert Path(renew()["card"]).read_bytes() == sent.read_bytes()
     busy = renew("--offline", status=1, **offline)["error"]
     assert (busy["reason"], "in use" in busy["message"]) == ("STATE", True)
-    command("seal", *where)
+    command("lock", *where)
     assert renew(status=1)["error"]["reason"] == "SEALED"
     assert process.stop() == 0
     assert renew("--offline", **offline) == {
@@ -52,7 +52,7 @@ def test_the_same_card_comes_out_of_a_running_and_a_stopped_custodian(tmp_path: 
         "card": str(committee.directory(ME) / "next/card.json"),
         "made": False,
     }
-    shown = command("renew", *where, "--offline", **offline)
+    shown = command("rekey", *where, "--offline", **offline)
     assert read_aloud(card.identity.fingerprint) in shown
     assert "keyquorum rekey card.json" in shown
     other = renew("--offline", "--again", "--address", "ch-1.example:7443", **offline)

@@ -46,7 +46,7 @@ def committee(
     pin.write_text(PIN + "\n")
     pin.chmod(0o600)
     arguments = ["--dir", str(folder), "--to", "pkcs11-seeds", "--token", token.label, "--pin-file", str(pin)]
-    done = custodian_command("reseal", *arguments, KEYQUORUM_PASSPHRASE=PASSPHRASE)
+    done = custodian_command("change-lock", *arguments, KEYQUORUM_PASSPHRASE=PASSPHRASE)
     assert done.returncode == 0, done.stderr
     built.secrets[ME] = PIN
     yield built
