@@ -11,7 +11,7 @@ import functools
 import hashlib
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -43,6 +43,7 @@ _FACTS = {
     "restored": "json_extract(value, '$.proved_at'), json_extract(value, '$.withheld')"
     " FROM (SELECT CAST(value AS TEXT) AS value FROM meta WHERE name = 'restored')",
 }
+_KEPT_RUNNING = 100
 _QUERIES = [f"SELECT {what} ORDER BY 1" for what in _FACTS.values()]
 
 
@@ -95,11 +96,13 @@ class Machine:
         self._states: dict[tuple[Any, ...], State] = {}
         self._running: dict[View, CustodianNode] = {}
         self._loaded: dict[View, State] = {}
+        self._shown: dict[State, CustodianNode] = {}
+        """Nodes that have just been shown the ledger. Each saves one start."""
         self.show = functools.cache(self._show)
         self.opened = [self._saved(node, self._view(node, number, ())) for number, node in enumerate(self._originals)]
 
     def close(self) -> None:
-        for node in self._running.values():
+        for node in (*self._running.values(), *self._shown.values()):
             node.close()
 
     def act(self, state: State, call: Callable[[CustodianNode], Any]) -> tuple[State, Any]:
@@ -116,10 +119,16 @@ class Machine:
         return state, answer
 
     def _show(self, state: State, roster: int, history: History, committed: bool) -> State:
-        """The custodian restarts under this roster, and reads the history. ``committed``: with all cosignatures."""
-        with closing(self._start(state, roster)) as node:
-            self._histories.show(node, roster, history, committed=committed)
-            return self._saved(node, self._view(node, roster, history))
+        """The custodian has this roster installed, and reads the history. ``committed``: with all cosignatures."""
+        goes_on = roster == state.view.roster and state in self._shown
+        node = self._shown.pop(state) if goes_on else self._start(state, roster)
+        self._histories.show(node, roster, history, committed=committed)
+        after = self._saved(node, self._view(node, roster, history))
+        if self._shown.setdefault(after, node) is not node:
+            node.close()
+        if len(self._shown) > _KEPT_RUNNING:
+            self._shown.pop(next(iter(self._shown))).close()
+        return after
 
     def _view(self, node: CustodianNode, roster: int, history: History) -> View:
         view = View(roster, history, self._histories.committed_part(node, history))

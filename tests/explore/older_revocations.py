@@ -33,9 +33,18 @@ from keyquorum_custodian.trust import bulletins
 
 ALICE, OTHER, CLUSTER_ID, NOW = "a" * 64, "b" * 64, "c" * 64, 1_800_000_000
 TOPIC, OLGA = Topic(REVOCATIONS.name), Identity.generate()
-WAITING = RestoreRecord("", "", "", NOW)
-PROVED, UNHEARD = RestoreRecord("", "", "", NOW, NOW), RestoreRecord("", "", "", NOW, NOW, without=("another",))
 read = cache(peek_bulletin)
+
+
+class _Mark(RestoreRecord):
+    """There are only three, and the search hashes them very often."""
+
+    __hash__ = object.__hash__
+
+
+WAITING = _Mark("", "", "", NOW)
+PROVED = _Mark("", "", "", NOW, NOW)
+UNHEARD = _Mark("", "", "", NOW, NOW, without=("another",))
 
 
 def stand_in(monkeypatch):
@@ -189,13 +198,13 @@ class World(NamedTuple):
         return _run(custodian, self.newest, self.marked, given, source)
 
     def with_member(self, at, member):
-        return self._replace(members=(*self.members[:at], member, *self.members[at + 1 :]))
+        return World((*self.members[:at], member, *self.members[at + 1 :]), *self[1:])
 
     def with_custodian(self, at, custodian, *given):
-        return self.with_member(at, self.members[at]._replace(custodian=self.run(custodian, *given)))
+        return self.with_member(at, Member(self.run(custodian, *given), *self.members[at][1:]))
 
     def for_all(self, step):
-        return self._replace(members=tuple(each._replace(custodian=step(each.custodian)) for each in self.members))
+        return World(tuple(Member(step(member.custodian), *member[1:]) for member in self.members), *self[1:])
 
     def enter(self, version, owners):
         change = signed(version, owners, after=self.newest)
@@ -232,7 +241,7 @@ class Search:
             world, story = queue.popleft()
             yield world, story
             for event, after in self._steps(world):
-                if (key := after._replace(members=tuple(sorted(after.members, key=hash)))) not in seen:
+                if after != world and (key := (*sorted(after.members, key=hash), *after[1:])) not in seen:
                     seen.add(key)
                     queue.append((after, (*story, event)))
 

@@ -87,9 +87,9 @@ def _logs(names) -> Iterator[tuple[tuple[str, ...], tuple[str, ...]]]:
 def search() -> int:
     """Returns the number of ways in which the erasure was valid. Raises :class:`Broken`."""
     valid = 0
-    for keeps, decided in product((REGISTER, POSTPONE), (True, False)):
-        logs = list(_logs((DEREGISTER, keeps)))
-        for story in (*product(logs), *product(logs, logs)):
+    # Short stories come first, so that a removed defence is found early.
+    for length, keeps, decided in product((1, 2), (REGISTER, POSTPONE), (True, False)):
+        for story in product(_logs((DEREGISTER, keeps)), repeat=length):
             try:
                 valid += _walk(keeps, decided, story)
             except Broken as broken:
