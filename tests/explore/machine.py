@@ -44,6 +44,7 @@ _FACTS = {
     " FROM (SELECT CAST(value AS TEXT) AS value FROM meta WHERE name = 'restored')",
 }
 _KEPT_RUNNING = 100
+_PAGE = 4096
 _QUERIES = [f"SELECT {what} ORDER BY 1" for what in _FACTS.values()]
 
 
@@ -63,14 +64,18 @@ class View(NamedTuple):
 class State:
     """A custodian's state, without its secrets. States with the same view and facts behave alike, and are one object.
 
-    ``answered`` has every step that the custodian ever answered; the coordinator has those answers. ``image`` is the
-    keystore.
+    ``answered`` has every step that the custodian ever answered; the coordinator has those answers. ``pages`` are
+    those of the keystore's file. States share their equal pages, or a long search would need gigabytes.
     """
 
     view: View
     facts: tuple[tuple[tuple[Any, ...], ...], ...]
     answered: frozenset[Answer]
-    image: bytes = field(repr=False)
+    pages: tuple[bytes, ...] = field(repr=False)
+
+    @property
+    def image(self) -> bytes:
+        return b"".join(self.pages)
 
     def rows(self, table: str) -> tuple[tuple[Any, ...], ...]:
         return self.facts[list(_FACTS).index(table)]
@@ -94,6 +99,7 @@ class Machine:
         self._histories = histories
         self._originals = [committee.nodes[name] for committee in histories.committees]
         self._states: dict[tuple[Any, ...], State] = {}
+        self._pages: dict[bytes, bytes] = {}
         self._running: dict[View, CustodianNode] = {}
         self._loaded: dict[View, State] = {}
         self._shown: dict[State, CustodianNode] = {}
@@ -145,9 +151,11 @@ class Machine:
         if known is None:
             image = bytearray(db.serialize())
             image[18:20] = b"\x01\x01"  # a database in memory has no write-ahead log
+            pages = (bytes(image[at : at + _PAGE]) for at in range(0, len(image), _PAGE))
+            shared = tuple(self._pages.setdefault(page, page) for page in pages)
             steps = facts[list(_FACTS).index("ceremony_steps")]
             answered = frozenset((self.name, ceremony_id, step) for ceremony_id, step, _ in steps)
-            known = self._states[view, facts] = State(view, facts, answered, bytes(image))
+            known = self._states[view, facts] = State(view, facts, answered, shared)
         return known
 
     def _start(self, state: State, roster: int) -> CustodianNode:

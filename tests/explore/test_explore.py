@@ -124,9 +124,14 @@ def search(committee, numbers, *, repair=False, roster=False):
         ((2, 2), {"repair": True}, 10_000),
         ((2,), {"repair": True, "roster": True}, 10_000),
         pytest.param((2, 3), {"repair": True}, 25_000, marks=pytest.mark.release_check),
-        pytest.param((2, 3), {"repair": True, "roster": True}, 50_000, marks=pytest.mark.release_check),
+        pytest.param((2, 3), {"roster": True}, 100_000, marks=pytest.mark.release_check),
     ],
-    ids=["two ceremonies and a repair", "a ceremony, a repair, a roster", "two numbers", "all of it"],
+    ids=[
+        "two ceremonies and a repair",
+        "a ceremony, a repair, a roster",
+        "two numbers",
+        "two numbers, a roster",
+    ],
 )
 @pytest.mark.timeout(3600)
 def test_no_order_of_messages_breaks_a_promise(committee, numbers, options, least):
@@ -151,7 +156,7 @@ def search_with_restores(committee, made_after):
 
 @pytest.mark.parametrize(
     ("made_after", "least"),
-    [((0, 2), 1000), pytest.param((0, 1, 2), 1500, marks=pytest.mark.release_check)],
+    [((0, 2), 1000), pytest.param((0, 1, 2), 10_000, marks=pytest.mark.release_check)],
     ids=["twice", "three times"],
 )
 def test_no_order_of_losses_and_returns_breaks_a_promise(committee, made_after, least):

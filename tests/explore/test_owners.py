@@ -1,4 +1,4 @@
-"""Tests that grants and services stay ended, whatever previous_owners, heirs and members of teams sign.
+"""Tests that grants and services stay ended, whatever previous owners, new owners and members of teams sign.
 
 When a defence is removed, the search must find a fault. ``make explore`` tries more and longer stories.
 """
