@@ -55,7 +55,7 @@ TARGETS = (
     "keyquorum_coordinator.api.acting",
 )
 # Switches work only in the test's own process. The other folders test clusters of processes.
-_FOLDERS = ("tests/unit", "tests/adversarial", "tests/integration", "tests/legacy")
+_FOLDERS = ("tests/unit", "tests/adversarial", "tests/integration", "tests/migration")
 
 
 def _load_checks(switch: Switch) -> list[Check]:
