@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from keyquorum_local.cluster import Cluster
 from tests.support import forked
 from tests.support.cluster import KEY, Running, lay_out
 from tests.support.installed.machine import Machine, python_for_the_user
+from tests.support.processes.distribution import shared_cluster
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -25,14 +27,35 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         items[place] = item
 
 
-@pytest.fixture(scope="session")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    layout = lay_out(tmp_path_factory.mktemp("cluster") / "local")
-    with Cluster(layout, spawn=forked.Popen) as cluster:
-        found = Running(layout, cluster)
+_shared: list[Running] = []
+_stopping = ExitStack()
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory) -> Running:
+    """Consecutive files get the same cluster."""
+    if not _shared:
+        layout = lay_out(tmp_path_factory.mktemp("cluster") / "local")
+        found = Running(layout, _stopping.enter_context(Cluster(layout, spawn=forked.Popen)))
         with found.connect() as client:
             client.key_create(KEY)
-        yield found
+        _shared.append(found)
+    return _shared[0]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Iterator[None]:
+    """An idle cluster would take processor time from all later tests."""
+    try:
+        return (yield)
+    finally:
+        if nextitem is None or (nextitem.path != item.path and shared_cluster(nextitem.path) != "running"):
+            pytest_sessionfinish()
+
+
+def pytest_sessionfinish() -> None:
+    _shared.clear()
+    _stopping.close()
 
 
 @pytest.fixture(scope="session")

@@ -22,7 +22,7 @@ LINES = """
 keyquorum quorum explain {folder}/quorum.json
 keyquorum identity create bob --role owner --out {folder}
 keyquorum roster show {coordinator}/roster.json
-keyquorum operator show {custodian}/bulletins/inventory.json
+keyquorum bulletin show {custodian}/bulletins/inventory.json
 keyquorum policy controls list
 keyquorum key create members
 keyquorum key rotate members
@@ -31,7 +31,7 @@ keyquorum key list
 keyquorum key ceremonies members
 keyquorum job submit {folder}/job --key members --region eu --wait --out {folder}/out
 keyquorum job list
-keyquorum job status {job}
+keyquorum job show {job}
 keyquorum job result {job}
 keyquorum job logs {job}
 keyquorum job telemetry {job}
@@ -49,7 +49,7 @@ keyquorum cluster status
 keyquorum-custodian status --dir {custodian}
 keyquorum-custodian approve --dir {custodian}
 keyquorum-custodian owner list --dir {custodian}
-keyquorum-custodian bulletin list --dir {custodian}
+keyquorum-custodian documents --dir {custodian}
 keyquorum-custodian ledger alarms --dir {custodian}
 keyquorum-custodian quarantine list --dir {custodian}
 keyquorum-custodian backup keygen {folder}/vault

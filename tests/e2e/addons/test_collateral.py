@@ -44,7 +44,7 @@ def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd,
         newest = (folder / "bundles/custodians.json").read_bytes()
         return newest if all(each.exists() and each.read_bytes() == newest for each in kept) else b""
 
-    command("operator", "sign", "collateral-signer", layout.root / "fetcher/ops.pub.json", "--cluster", CLUSTER,
+    command("bulletin", "create", "collateral-signer", layout.root / "fetcher/ops.pub.json", "--cluster", CLUSTER,
             "--version", 1, "--operator-key", layout.root / "ops.key.json", "--out", tmp_path / "signer")  # fmt: skip
     with (
         vendor_services(monkeypatch) as services,

@@ -18,11 +18,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 WEB = (
+    "keyquorum.cli.commands.console",
     *("keyquorum.addons.console", "keyquorum.cli.commands.audit.witness"),
     "keyquorum_runtime.listeners",
 )
-GATEWAY = ("keyquorum.addons.gateway",)
-TABLES = ("keyquorum.prepare", "keyquorum.parquet", "keyquorum.addons.prepare")
+GATEWAY = ("keyquorum.addons.gateway", "keyquorum.cli.commands.gateway")
+TABLES = ("keyquorum.prepare", "keyquorum.parquet", "keyquorum.addons.prepare", "keyquorum.cli.commands.prepare")
 OPTIONAL = {
     **dict.fromkeys(("starlette", "uvicorn", "jinja2"), WEB),
     **dict.fromkeys(("httptools", "prometheus_client", "tomlkit"), GATEWAY),

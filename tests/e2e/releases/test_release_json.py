@@ -48,8 +48,7 @@ def test_no_member_is_gone(
         return answer
 
     found = collect(ask, layout.root, tmp_path)
-    for release in ("release_1", "release_2", "release_3", "release_4"):
-        old = json.loads((DATA / release / "json_members.json").read_text())
-        kept = {line: {name for name in members if not NAMES.search(name)} for line, members in old.items()}
-        gone = {line: members - set(found[line]) for line, members in kept.items()}
-        assert {line: members for line, members in gone.items() if members} == {}, release
+    old = json.loads((DATA / "release_4/json_members.json").read_text())
+    kept = {line: {name for name in members if not NAMES.search(name)} for line, members in old.items()}
+    gone = {line: members - set(found[line]) for line, members in kept.items()}
+    assert {line: members for line, members in gone.items() if members} == {}

@@ -71,7 +71,7 @@ def test_a_revoked_job_is_over_for_everybody(running: Running, job: Path, capfd:
     with running.connect() as client:
         submitted = client.submit(job, key=running.key, regions=[running.region])
         eventually(lambda: client.job(submitted.id).state == "running", "the job runs")
-        made = operator(running, capfd, "job", "revoke", submitted.id, "--reason", "the owner asked for it")
+        made = operator(running, capfd, "revoke", "job", submitted.id, "--reason", "the owner asked for it")
         assert made["jobs"] == [submitted.id]
         assert client.job(submitted.id).state == "cancelled"
         with pytest.raises(KeyquorumError) as caught:

@@ -61,7 +61,7 @@ def test_a_laboratory_analyses_a_hospitals_cohort_and_gets_only_the_granted_outp
         exported = hospital("key export shared --out demo.kqpub")
         (tmp_path / "cohort").mkdir()
         (tmp_path / "cohort" / "ages.csv").write_text("Patient Ada,30\nPatient Bo,50\n")
-        about = f"--name cohort --classification research --regions {region} --operators {exported['operators']}"
+        about = f"--name cohort --classification research --region {region} --fingerprint {exported['operators']}"
         sealed = hospital(f"seal cohort --to demo.kqpub --out c.kqs --identity {root}/hospital.key.json {about}", None)
         hospital("data push c.kqs")
         (tmp_path / "weight").write_text("2")

@@ -84,7 +84,7 @@ class Command:
 class LinkedCluster:
     """``host`` is the loopback address of all nodes. ``environment`` is added to that of each later command."""
 
-    pause = 2
+    pause = 1
     """The seconds between the attempts of :meth:`until`."""
 
     def __init__(self, root, host=""):
@@ -245,7 +245,7 @@ class LinkedCluster:
 @pytest.fixture
 def linked(tmp_path):
     """A cluster of its own for each test. All nodes serve but the worker: ``linked.serve(WORKER)`` starts it."""
-    saved = snapshot(LinkedCluster)
+    saved = snapshot(LinkedCluster, may_age=True)
     if not saved.is_built:
         with LinkedCluster(saved.folder) as first:
             first.set_up()

@@ -12,17 +12,19 @@ _LONGEST = "tests/adversarial/cluster/test_lies_at_every_call.py"
 
 
 class ByCluster(LoadFileScheduling):
-    """Each file runs in one process. So do all files that share the end-to-end cluster, always in the same order."""
+    """Each file runs in one process. So do all files that share a cluster, always in the same order."""
 
     def _split_scope(self, nodeid):
         file = super()._split_scope(nodeid)
         if file == _LONGEST and self.config.getoption("tier") == "release":
             return f"{file} {zlib.crc32(nodeid.encode()) % 3}"
-        return "cluster" if shares_the_cluster(self.config.rootpath / file) else file
+        return shared_cluster(self.config.rootpath / file) or file
 
 
 @cache
-def shares_the_cluster(file: Path) -> bool:
-    """Whether the file uses the fixture ``running`` of e2e/conftest.py, and not one of its own."""
-    text = file.read_text() if file.parents[1].name == "e2e" else ""
-    return re.search(r"[( ]running[:,)]", text) is not None and "def running(" not in text
+def shared_cluster(file: Path) -> str | None:
+    """The fixture, if the file uses ``running`` of e2e/conftest.py, or copies the cluster of ``linked``."""
+    text = file.read_text()
+    if file.parents[1].name == "e2e" and re.search(r"[( ]running[:,)]", text) and "def running(" not in text:
+        return "running"
+    return "linked" if re.search(r"[( ]linked[,)]", text) else None

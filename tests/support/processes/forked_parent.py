@@ -7,27 +7,42 @@ import gc
 import importlib
 import json
 import os
+import pkgutil
 import runpy
 import socket
 import sys
 
+import typer
+
 from keyquorum_custodian.server import launch
 
+PACKAGES = ("keyquorum.cli", "keyquorum_custodian.cli", "keyquorum_coordinator.cli", "keyquorum_gpu_worker.cli")
+"""These are imported with all their modules."""
 MODULES = (
-    "keyquorum.cli",
     "keyquorum.sync",
     "keyquorum_local.cli",
-    "keyquorum_custodian.cli",
     "keyquorum_custodian.operator.client",
     "keyquorum_custodian.server.serve",
-    "keyquorum_coordinator.cli",
     "keyquorum_coordinator.server",
-    "keyquorum_gpu_worker.cli",
     "keyquorum_gpu_worker.worker",
+    "keyquorum_runtime.terminal.command_tree",
     "tests.support.scenes.coordinator",
     "alembic.command",
     "sqlalchemy.dialects.sqlite",
+    "urllib3",
 )
+
+
+def load_roles():
+    for package in map(importlib.import_module, PACKAGES):
+        for module in pkgutil.walk_packages(getattr(package, "__path__", ()), f"{package.__name__}."):
+            importlib.import_module(module.name)
+    for module in MODULES:
+        importlib.import_module(module)
+    # Typer loads pydantic when it first converts a value.
+    program = typer.Typer()
+    program.command()(lambda number=0: None)
+    program(["--number", "1"], standalone_mode=False)
 
 
 def wait_and_fork():
@@ -87,8 +102,7 @@ def end_quickly(status):
 
 if __name__ == "__main__":
     gc.disable()
-    for module in MODULES:
-        importlib.import_module(module)
+    load_roles()
     gc.freeze()
     gc.enable()
     launch._execute = serve_here

@@ -87,7 +87,7 @@ class Operated(Running):
         signed = made.with_suffix(".signed.json")
         self.client("roster", "change", str(current), "--operator-key", str(ops), "--out", str(made), *arguments,
                     profile=False)  # fmt: skip
-        self.client("roster", "sign", str(made), "--operator-key", str(per), "--out", str(signed), profile=False)
+        self.client("sign", "--yes", str(made), "--operator-key", str(per), "--out", str(signed), profile=False)
         return signed
 
     def install_roster(self, file: Path, *also: str) -> None:

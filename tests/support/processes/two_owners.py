@@ -39,7 +39,8 @@ def add_hospital(layout: Layout, owner: str = "hospital") -> Path:
     for name, _ in layout.custodians:
         add_owner(layout.custodian(name) / "owners", (root / f"{owner}.pub.json").read_bytes())
     pems = [(layout.coordinator / name).read_bytes() for name in ("clients-ca.pem", "clients-ca-key.pem")]
-    certificates = import_module("keyquorum_protos.wire.certificates")  # its path in release 0.2
+    is_release_2 = keyquorum.__version__.startswith("0.2.")
+    certificates = import_module(f"keyquorum_{'protos.wire' if is_release_2 else 'runtime.tls'}.certificates")
     authority = certificates.CertificateAuthority(certificates.TlsIdentity(*pems))
     tls = authority.issue(CLUSTER, "owner", owner, now=int(time.time()))
     for kind, data in (("cert", tls.certificate), ("key", tls.key)):

@@ -1,6 +1,6 @@
 """Snapshots: folders that take seconds to build, and that many tests copy.
 
-A snapshot has real times in it. So a process builds it again after a few minutes, and no test meets an old cluster.
+A snapshot has real times in it. So a process builds it again after a few minutes, unless its age does not matter.
 """
 
 import atexit
@@ -32,10 +32,10 @@ class Snapshot:
 _snapshots = {}
 
 
-def snapshot(*key):
+def snapshot(*key, may_age=False):
     """This process's snapshot for ``key``. If it is not built, its folder is empty, and the caller builds it."""
     known = _snapshots.get(key)
-    if known is None or not known.is_built or time.monotonic() - known.begun_at > _MOST_SECONDS:
+    if known is None or not known.is_built or (not may_age and time.monotonic() - known.begun_at > _MOST_SECONDS):
         known = _snapshots[key] = Snapshot(Path(tempfile.mkdtemp(prefix="keyquorum-snapshot-")))
         atexit.register(shutil.rmtree, known.folder, ignore_errors=True)
     return known
