@@ -16,12 +16,20 @@ import typer
 
 from keyquorum_custodian.server import launch
 
-PACKAGES = ("keyquorum.cli", "keyquorum_custodian.cli", "keyquorum_coordinator.cli", "keyquorum_gpu_worker.cli")
+PACKAGES = (
+    *(f"keyquorum.{name}" for name in ("admin", "cli", "cluster", "data", "jobs", "secrets", "services", "sharing")),
+    "keyquorum_coordinator.board",
+    "keyquorum_coordinator.cli",
+    "keyquorum_core.attestation.sev_snp",
+    "keyquorum_core.offline.policy",
+    "keyquorum_custodian.cli",
+    "keyquorum_custodian.operator",
+    "keyquorum_gpu_worker.cli",
+)
 """These are imported with all their modules."""
 MODULES = (
     "keyquorum.sync",
     "keyquorum_local.cli",
-    "keyquorum_custodian.operator.client",
     "keyquorum_custodian.server.serve",
     "keyquorum_coordinator.server",
     "keyquorum_gpu_worker.worker",
