@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Final, Literal
 
 import cedarpy
@@ -37,6 +38,7 @@ MAX_POLICIES: Final = 4096
 _MAX_FILES: Final = 64
 _MAX_OPERATORS: Final = 256
 _MAX_BRACKETS: Final = 32
+_CACHED_CHARACTERS: Final = 1 << 14
 _FILE_NAME: Final = re.compile(r"[a-z0-9](?:[a-z0-9._-]{0,62}[a-z0-9])?\.cedar", re.ASCII)
 _ID: Final = re.compile(r"[a-z0-9](?:[a-z0-9._-]{0,62}[a-z0-9])?", re.ASCII)
 _TOKEN: Final = re.compile(
@@ -134,7 +136,8 @@ def load_policies(files: Mapping[str, str]) -> PolicySet:
     for name in sorted(files):
         if not _FILE_NAME.fullmatch(name):
             raise _bad("bad name of a policy file", expected=_FILE_NAME.pattern, actual=ascii(name[:80]))
-        for policy in _read(name, files[name]):
+        read = _read_cached if len(files[name]) <= _CACHED_CHARACTERS else _read
+        for policy in read(name, files[name]):
             if policy.id in found:
                 raise _bad(
                     f"two policies have the id {policy.id!r}",
@@ -147,7 +150,7 @@ def load_policies(files: Mapping[str, str]) -> PolicySet:
     return PolicySet(tuple(found[policy_id] for policy_id in sorted(found)))
 
 
-def _read(name: str, text: str) -> list[Policy]:
+def _read(name: str, text: str) -> tuple[Policy, ...]:
     _check_shape(name, text)
     try:
         trees = cedarpy.policies_to_pst(text)
@@ -159,7 +162,10 @@ def _read(name: str, text: str) -> list[Policy]:
         raise _bad(f"{name} contains a template", expected="policies without ?principal and ?resource", actual="slots")
     ids = {position: _id_of(name, tree) for position, tree in trees.static_policies.items()}
     _validate(name, text, ids)
-    return [_policy(name, replace(tree, id=ids[position])) for position, tree in trees.static_policies.items()]
+    return tuple(_policy(name, replace(tree, id=ids[position])) for position, tree in trees.static_policies.items())
+
+
+_read_cached = lru_cache(maxsize=16)(_read)  # several parts of a node read each bundle, and its next version repeats it
 
 
 def _check_shape(name: str, text: str) -> None:
