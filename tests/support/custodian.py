@@ -42,7 +42,7 @@ from keyquorum_core.job import manifest
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogKeys, LogSigner
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.operators.roster import Roster, sign_roster
+from keyquorum_core.operators.roster import RELEASE, Roster, sign_roster
 from keyquorum_core.operators.roster_entries import IndependentWitness, Operator, RosterCustodian
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.presentation import sign_presentation
@@ -197,6 +197,7 @@ class Committee:
             ledger=self.ledger.copy(clock or self.clock),
             wire=Wire(),
             further_operators=self.further_operators.copy(),
+            secrets=self.secrets.copy(),
         )
 
     def at(self, folder: Path, clock: Callable[[], float] | None = None) -> Committee:
@@ -375,8 +376,6 @@ def build_committee(
     inventory: Mapping[str, object] | None = None,
     quota: int = 1000,
     metrics: bool = False,
-    with_log: bool = True,
-    oldest_release: str = "",
 ) -> Committee:
     """Create the folders of ``custodians`` ((id, jurisdiction) pairs) under ``folder``, ready to be served.
 
@@ -386,8 +385,7 @@ def build_committee(
     Generating keys takes most of the time. Committees with the same settings in one process are therefore copies with
     the same keys.
     """
-    settings = (tuple(custodians), rule, cluster, owner_name, reference, inventory, quota, metrics, with_log)
-    settings += (oldest_release,)
+    settings = (tuple(custodians), rule, cluster, owner_name, reference, inventory, quota, metrics)
     made_at = "today" if clock is time.time else int(clock())
     key = json.dumps([settings, made_at], sort_keys=True)
     template = _templates.get(key)
@@ -418,8 +416,6 @@ def _build(
     inventory: Mapping[str, object] | None,
     quota: int,
     metrics: bool,
-    with_log: bool,
-    oldest_release: str,
 ) -> Committee:
     now = int(clock())
     folder.mkdir(exist_ok=True, parents=True)
@@ -445,8 +441,8 @@ def _build(
         operators=(Operator(operator.name, operator.identity.public),),
         operator_threshold=1,
         coordinator_tls=(coordinator.certificate.decode(),),
-        log_key=log.keys if with_log else None,
-        oldest_release=oldest_release,
+        log_key=log.keys,
+        oldest_release=RELEASE,
     )
     envelope = sign_roster(roster, [operator.identity])
     owner_file = {"name": owner.name, "identity": base64.b64encode(owner.identity.public.to_bytes()).decode()}

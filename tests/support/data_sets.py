@@ -3,6 +3,7 @@
 # mypy: ignore-errors
 
 import asyncio
+import copy
 import hashlib
 import secrets
 from dataclasses import replace
@@ -28,6 +29,7 @@ from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
 from tests.support.bed.clock import START, Clock
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import THREE, save_keys
+from tests.support.samples.snapshots import snapshot
 from tests.support.scenes import gate
 from tests.support.scenes.changes import owners_change
 
@@ -64,23 +66,37 @@ FIVE = (*THREE, ("de-1", "DE"), ("se-1", "SE"))
 
 
 class Scene:
-    """A hospital's data set, and jobs of alice. Grants are in no list, like those of release 0.2."""
+    """A hospital's data set, and jobs of alice. Grants are in no list, like those of release 0.2.
+
+    What :meth:`build` makes is a snapshot. Each scene opens its own copy of it.
+    """
 
     found = staticmethod(found_committee)
 
     def __init__(self, folder, custodians=FIVE, needed=3):
+        saved = snapshot(type(self).build, self.found, tuple(custodians), needed)
+        if not saved.is_built:
+            original = copy.copy(self)
+            original.build(saved.folder, custodians, needed)
+            original.committee.close()
+            saved.value = original
+        vars(self).update(vars(saved.value))
+        self.committee = self.committee.copy(folder, copy.copy(self.committee.clock))
+        self.node = self.committee.open_all()["ch-1"]
+        self.worker = RecipientKey.generate()
+        self.evidence = self.committee.evidence(self.worker, Identity.generate())
+
+    def build(self, folder, custodians, needed):
         self.committee = self.found(folder, custodians, {"at_least": needed}, clock=Clock())
         for name in self.committee.ids[7:]:  # a checkpoint has room for seven cosigners
             del self.committee.ledger.witnesses[name]
         self.hospital = save_keys(folder, "hospital", "owner")
         for name in self.committee.ids:
             add_owner(self.committee.directory(name) / "owners", (folder / "hospital.pub.json").read_bytes())
-        self.node = self.committee.open_all()["ch-1"]
+        self.committee.open_all()
         self.committee.generate()
         self.to = sealing_key_of(self.committee)
         self.header = self.sealed()
-        self.worker = RecipientKey.generate()
-        self.evidence = self.committee.evidence(self.worker, Identity.generate())
 
     def sealed(self, owner=None, to=None, **about):
         owner = owner or self.hospital

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
 
 from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.ledger.compact import CompactRange
@@ -20,6 +21,10 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 
 __all__ = ["MemoryLog", "update_message"]
 
+# Each custodian gets the same signatures, as from a real coordinator.
+_sign = lru_cache(maxsize=64)(lambda signer, *checkpoint: signer.sign(*checkpoint))
+_cosign = lru_cache(maxsize=256)(lambda cosigner, checkpoint, now: cosigner.cosign(checkpoint, now))
+
 
 class MemoryLog:
     """``clock`` gives unix seconds; ``witnesses`` are those whose cosignatures :meth:`cosigned` collects."""
@@ -32,7 +37,6 @@ class MemoryLog:
         self._nodes: dict[tuple[int, int], bytes] = {}
         self._leaves: list[bytes] = []
         self.contents: dict[int, bytes] = {}
-        self._signed = None
 
     @property
     def size(self) -> int:
@@ -69,17 +73,14 @@ class MemoryLog:
     def checkpoint(self, size: int = -1) -> SignedCheckpoint:
         """Signed by the log alone."""
         size = self.size if size < 0 else size
-        wanted = size, self.root(size), int(self.clock())
-        if self._signed is None or self._signed[0] != (self.signer, wanted):  # each custodian gets the same one
-            self._signed = (self.signer, wanted), self.signer.sign(*wanted)
-        return self._signed[1]
+        return _sign(self.signer, size, self.root(size), int(self.clock()))
 
     def cosigned(self, size: int = -1, by: Iterable[str] | None = None, at: int = 0) -> SignedCheckpoint:
         """Cosigned by all its witnesses, or by those named."""
         signed = self.checkpoint(size)
         names = self.witnesses if by is None else by
         for name in names:
-            signed = signed.with_signatures(*self.witnesses[name].cosign(signed.checkpoint, at or int(self.clock())))
+            signed = signed.with_signatures(*_cosign(self.witnesses[name], signed.checkpoint, at or int(self.clock())))
         return signed
 
     def update(self, old: int, *, size: int = -1, cosigned: SignedCheckpoint | None = None) -> CheckpointUpdate:

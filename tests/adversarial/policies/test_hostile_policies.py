@@ -20,7 +20,7 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.node import CustodianNode, open_node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support import policies
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.scenes.releases_made import release_count
 
@@ -70,9 +70,7 @@ class Target:
 
 @pytest.fixture(scope="module")
 def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
-    committee = found_committee(tmp_path_factory.mktemp("hostile-policies"))
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(tmp_path_factory.mktemp("hostile-policies"))
     found = Target(committee, committee.nodes["ch-1"])
     found.node.bulletins.accept(found.bundle(version=VERSION, text=policies.ALLOW_ALL + STRICT))
     yield found

@@ -27,7 +27,7 @@ from keyquorum_gpu_worker.jobs.attempt.ranks.parts import end_of
 from keyquorum_gpu_worker.jobs.outcome import JobOutcome
 from keyquorum_gpu_worker.sandbox.runner import JobRun
 from tests.support.bed.clock import Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.scenes.gate import gates
 
 VECTORS = Path(__file__).parents[3] / "docs/spec/vectors/ranks.json"
@@ -79,9 +79,7 @@ class Job:
 
 @pytest.fixture(scope="module")
 def job(tmp_path_factory):
-    committee = found_committee(tmp_path_factory.mktemp("results"), clock=Clock())
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(tmp_path_factory.mktemp("results"), clock=Clock())
     yield Job(committee)
     committee.close()
 

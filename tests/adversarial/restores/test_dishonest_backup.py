@@ -24,7 +24,7 @@ from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.node import open_node
 from keyquorum_custodian.trust.owners import load_operators
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.scenes.restoring import KEY, back_up
 
@@ -71,9 +71,7 @@ Only a dishonest backup has them empty.
 
 @pytest.fixture(scope="module")
 def committee(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Committee]:
-    made = found_committee(tmp_path_factory.mktemp("dishonest"), clock=lambda: NOW)
-    made.open_all()
-    made.generate()
+    made = committee_with_key(tmp_path_factory.mktemp("dishonest"), clock=lambda: NOW)
     made.open(ME).gate.release(made.owner_request())
     made.close()
     yield made

@@ -18,7 +18,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.node import CustodianNode, open_node
 from keyquorum_custodian.renewal import newest_roster, prepare
 from keyquorum_custodian.server.sealed_node import open_sealed
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.processes.alone import alone, fork
 from tests.support.renewing import NEXT, prepared
@@ -33,9 +33,7 @@ _WRITES = ("COMMIT", "PRAGMA wal_checkpoint")
 
 @pytest.fixture
 def committee(tmp_path: Path) -> Iterator[Committee]:
-    made = found_committee(tmp_path / "all")
-    made.open_all()
-    made.generate()
+    made = committee_with_key(tmp_path / "all")
     yield made
     made.close()
 

@@ -3,8 +3,8 @@
 import shutil
 import time
 
-from keyquorum_core.operators.roster import RELEASE
 from tests.support.custodian import THREE, TWO_OF_THREE, Committee, build_committee, new_roster
+from tests.support.samples.snapshots import snapshot
 from tests.support.scenes.transitions import approve, asked, enter_offers
 
 _FOUNDING = ("roster.json", "policy.json", "reference-values.json", "inventory.json")
@@ -16,8 +16,23 @@ def found_committee(folder, custodians=THREE, rule=TWO_OF_THREE, *, clock=time.t
     The roster and the operators' documents are committed in the ledger when the first custodian is opened. If a real
     coordinator keeps the ledger instead, call :meth:`Committee.leave_ledger_to_coordinator` before that.
     """
-    committee = build_committee(folder, custodians, rule, clock=clock, oldest_release=RELEASE, **settings)
+    committee = build_committee(folder, custodians, rule, clock=clock, **settings)
     committee.founding = tuple((folder / name).read_bytes() for name in _FOUNDING)
+    return committee
+
+
+def committee_with_key(
+    folder, custodians=THREE, rule=TWO_OF_THREE, *, clock=time.time, policy=None, **settings
+) -> Committee:
+    """Like :func:`found_committee`, but the custodians are open and hold ``key-1``. They are a snapshot's copy."""
+    saved = snapshot(committee_with_key, repr((custodians, rule, policy, settings, clock is time.time or clock())))
+    if not saved.is_built:
+        original = found_committee(saved.folder, custodians, rule, clock=clock, **settings)
+        original.generate(policy=policy)
+        original.close()
+        saved.value = original
+    committee = saved.value.copy(folder, clock)
+    committee.open_all()
     return committee
 
 

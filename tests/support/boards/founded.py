@@ -33,10 +33,9 @@ def owners_at(scene, **options):
 
 @built_once
 def _found(root):
-    """A cluster with an id, and the same one under a roster without."""
     with pytest.MonkeyPatch.context() as patch:
         for function in (initialise, save_keys):
-            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 20})
+            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 10})
         patch.setattr("keyquorum_runtime.system.process.harden", lambda: None)
         with Scene(root / "called").serving() as scene:
             scene.join("operator", "olga", "--first")
@@ -47,11 +46,9 @@ def _found(root):
                     scene.join(role, name)
                     JoiningStore(scene.root / name).trust(scene.request("olga"))
             scene.join("owner", "bob")
-        for name, declared in (("ledger", {}), ("older", {"oldest_release": "0.1"})):
-            with Scene(shutil.copytree(root / "called", root / name)).serving() as scene:
-                agree(scene, "quinn", classifications=["research", "medical"], **declared)
-                scene.deliver("ch-1")
-                assert bool(scene.board.register.roster.cluster_id) == (name == "ledger")
+        with Scene(shutil.copytree(root / "called", root / "ledger")).serving() as scene:
+            agree(scene, "quinn", classifications=["research", "medical"])
+            scene.deliver("ch-1")
 
 
 @pytest.fixture(scope="module")
@@ -60,9 +57,8 @@ def founded():
 
 
 @pytest.fixture
-def scene(founded, tmp_path, request):
-    source = founded / getattr(request, "param", "ledger")
-    with Scene(shutil.copytree(source, tmp_path / "scene")).serving() as scene:
+def scene(founded, tmp_path):
+    with Scene(shutil.copytree(founded / "ledger", tmp_path / "scene")).serving() as scene:
         yield scene
 
 

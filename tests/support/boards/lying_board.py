@@ -26,7 +26,7 @@ def _call_and_found(root):
         vendor = DevelopmentVendor.create(now=int(time.time()))
     with pytest.MonkeyPatch.context() as patch:
         for function in (initialise, save_keys):
-            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 20})
+            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 10})
         patch.setattr(DevelopmentVendor, "create", lambda now: vendor)
         patch.setattr("keyquorum_runtime.system.process.harden", lambda: None)
         with Scene(root / "founded").serving() as scene:

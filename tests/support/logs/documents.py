@@ -10,7 +10,7 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bull
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support.bed.clock import Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import changes, gate
 
@@ -29,9 +29,7 @@ class Cluster:
         self.review.choose("automatic")
 
     def found(self, folder):
-        committee = found_committee(folder, clock=self.clock)
-        committee.generate()
-        return committee
+        return committee_with_key(folder, clock=self.clock)
 
     def signed(self, made):
         return sign_bulletin(made, [self.committee.operator.identity])

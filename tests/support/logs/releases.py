@@ -7,7 +7,7 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support.bed.clock import Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.logs.documents import Cluster
 from tests.support.scenes import gate
 from tests.support.scenes.changes import ask
@@ -15,9 +15,7 @@ from tests.support.scenes.transitions import DAY, add_witness, next_roster, vouc
 
 
 def made(tmp_path, *how):
-    c = found_committee(tmp_path, *how, clock=Clock())
-    c.open_all()
-    c.generate()
+    c = committee_with_key(tmp_path, *how, clock=Clock())
     for node in c.nodes.values():
         DocumentReview(node.config).choose("automatic")
     return c

@@ -15,7 +15,7 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from tests.support.bed.clock import START, Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.bed.direct_client import DirectSession
 from tests.support.ceremonies import refused
 from tests.support.scenes.changes import ask, enter, owners_change
@@ -83,8 +83,7 @@ def revoke(call, *arguments):
 
 @pytest.fixture
 def coordinator(tmp_path):
-    committee = found_committee(tmp_path, clock=Clock())
-    committee.generate()
+    committee = committee_with_key(tmp_path, clock=Clock())
     yield Coordinator(committee)
     committee.close()
 

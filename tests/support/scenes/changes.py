@@ -2,28 +2,13 @@
 
 import secrets
 
-from keyquorum_core.changes import commit_declarations
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import Acceptance
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls.statements import state
-from tests.support.custodian import new_roster
-
-
-def let_ledger_decide(committee):
-    """Upgrade a committee: its next roster names an oldest release, and is decided and confirmed in the ledger."""
-    committee.open_all()
-    committee.close()
-    new_roster(committee, oldest_release=RELEASE)
-    committee.ledger.enter(committee.roster_envelope)
-    committee.open_all()
-    show(committee)
-    offers = (each for node in committee.nodes.values() for offer in node.changes.offers for each in offer())
-    enter(committee, *(each for each in offers if name_of(each).topic.kind == commit_declarations.KIND))
 
 
 def show(committee, names=None, cosigners=None, log=None):

@@ -14,7 +14,7 @@ from keyquorum_core.job import manifest
 from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.custodian import Committee
 from tests.support.scenes.releases_made import release_count
 
@@ -23,9 +23,7 @@ from tests.support.scenes.releases_made import release_count
 def gates(folder: Path) -> Iterator[tuple[Committee, Clock]]:
     """Custodians in this process that hold key-1, and their clock."""
     clock = Clock()
-    committee = found_committee(folder, clock=clock)
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(folder, clock=clock)
     yield committee, clock
     committee.close()
 

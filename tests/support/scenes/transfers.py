@@ -48,6 +48,10 @@ class Scene(DataScene):
 
     def __init__(self, folder, custodians=THREE, threshold=2):
         super().__init__(folder, custodians, threshold)
+        self.passes(0)
+
+    def build(self, folder, custodians, needed):
+        super().build(folder, custodians, needed)
         committee = self.committee
         self.old_grant = self.grant(not_after=START + 9999)
         self.bob = self.admit("bob")
@@ -60,7 +64,6 @@ class Scene(DataScene):
         self.generate("key-2", recoverable=True)
         self.recoverable = self.sealed(to=sealing_key_of(committee, "key-2"), name="scans")
         self.heir = replace(self.bob, name="hospital")
-        self.passes(0)
 
     def start_with(self, cedar):
         self.restart()
