@@ -76,7 +76,7 @@ def test_a_slow_board_does_not_keep_a_monitor_from_reading(founded, tmp_path):
 
     with serve({}) as server:
         words = ["--state", tmp_path / "state", "--profile", founded.root / "alice/profile.toml", "--log", server.url]
-        program = [Path(sys.executable).with_name("keyquorum"), "audit", "watch", "--interval", "1", *words]
+        program = [Path(sys.executable).with_name("keyquorum"), "audit", "watch", "--every", "1", *words]
         with subprocess.Popen(program, stdout=subprocess.PIPE) as monitor:
             select.select([monitor.stdout], [], [], 30)
             founded.board.lie = slow

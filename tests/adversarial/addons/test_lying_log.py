@@ -215,7 +215,7 @@ def at(honest: Desk, tmp_path: Path) -> Desk:
 def asked(at: Desk, files: dict[str, bytes], *line: str) -> tuple[int, list[dict[str, Any]]]:
     """A command's exit status and what it printed, against these files served over HTTP."""
     with serve(files) as server, redirect_stdout(StringIO()) as out:
-        status = run([*line, *at.options, "--log", server.url, "--wait", "0", "--json"])
+        status = run([*line, *at.options, "--log", server.url, "--timeout", "0", "--json"])
     text = out.getvalue().strip()
     return status, [json.loads(text)] if text.startswith("{\n") else [json.loads(each) for each in text.splitlines()]
 

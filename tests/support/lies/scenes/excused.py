@@ -53,7 +53,7 @@ _AUDITS = [
             "ledger verify": printed("ledger verify"),
         }
     ),
-    Scene(prepare=run_job, ways={"ledger prove": printed("ledger prove {id} --out {out} --wait 120")}),
+    Scene(prepare=run_job, ways={"ledger prove": printed("ledger prove {id} --out {out} --timeout 120")}),
 ]
 """These read the ledger's files over HTTP, from any server. ``test_lying_log.py`` lies to them there."""
 

@@ -128,7 +128,7 @@ HARMLESS = [
             "telemetry": lambda me: me.client.telemetry(me.facts.id),
             "wait": lambda me: me.client.wait(me.facts.id),
             "watch": lambda me: list(me.client.watch(me.facts.id)),
-            **_commands("job list", "job show {id}", "job status {id}", "job telemetry {id}"),
+            **_commands("job list", "job show {id}", "job telemetry {id}"),
             **_commands(f"audit exposure tpm2:{'0' * 64} --from 2m"),
         },
     ),

@@ -348,18 +348,15 @@ def _with_new_keys(me: Person) -> None:
             shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.sock"))
 
 
-def _rekey(name: str) -> Way:
-    def way(me: Person) -> None:
-        if (stage := me.run(f"{name} {{card}} --yes --no-wait")["stage"]) != "done":
-            raise CommandFailedError(f"it has only come to the stage {stage}")
-
-    return way
+def _rekey(me: Person) -> None:
+    if (stage := me.run("rekey {card} --yes --no-wait")["stage"]) != "done":
+        raise CommandFailedError(f"it has only come to the stage {stage}")
 
 
 NEW_KEYS = Changing(
     prepare=_with_new_keys,
     done=lambda me: me.stage.epochs(KEY).get(1) == "retired",
-    ways={each: _rekey(each) for each in ("rekey", "renew")},
+    ways={"rekey": _rekey},
     own=False,
     setting=Setting.NEW_KEYS,
 )

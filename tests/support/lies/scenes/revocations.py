@@ -76,7 +76,6 @@ REVOCATIONS = [
                 f"revoke {target}": command(f"revoke {target} {{{subject}}} --reason test --unknown")
                 for target, subject in _SUBJECTS.items()
             },
-            "job revoke": command("job revoke {job} --reason test --unknown"),
         },
         own=False,
     ),
