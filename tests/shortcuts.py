@@ -1,4 +1,4 @@
-"""Finds the shortcuts that tie a test to internals or to an obsolete protocol. See "The test bed" in CONTRIBUTING.md.
+"""Finds the shortcuts that tie a test to internals. See "The test bed" in CONTRIBUTING.md.
 
 ``shortcuts.txt`` counts those that remain in each file. After you remove some, run ``python -m tests.shortcuts`` to
 lower its counts. It never raises one.
@@ -10,12 +10,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
 LIST = ROOT / "tests/shortcuts.txt"
-MOCK, PATCH, OLDER = KINDS = ("mock-without-spec", "private-patch", "older-protocol")
+MOCK, PATCH = KINDS = ("mock-without-spec", "private-patch")
 
 _MOCKS = {"Mock", "MagicMock", "AsyncMock", "NonCallableMock"}
-_OLDER_NAMES = {"build_committee", "let_ledger_decide"}
-_OLDER_MODULE = "tests.support.legacy.older_cluster"
-_MAY_BE_OLDER = ("tests/legacy/", "tests/support/bed/committee.py", "tests/support/legacy/")
 
 
 def _is_private(name):
@@ -36,13 +33,9 @@ def _kind_of(node):
             has_spec = node.args or {"spec", "spec_set", "wraps"} & {keyword.arg for keyword in node.keywords}
             if function in _MOCKS and not has_spec:
                 return MOCK
-            if function in _OLDER_NAMES:
-                return OLDER
             return PATCH if _patches_private_name(node, function) else None
         case ast.Attribute(ctx=ast.Store(), attr=name, value=owner) if _is_private(name):
             return None if isinstance(owner, ast.Name) and owner.id in ("self", "cls") else PATCH
-        case ast.ImportFrom(module=module) if module == _OLDER_MODULE:
-            return OLDER
     return None
 
 
@@ -56,8 +49,7 @@ def found():
     for file in (ROOT / "tests").rglob("*.py"):
         path = file.relative_to(ROOT).as_posix()
         for kind, count in shortcuts_in(file.read_text()).items():
-            if kind != OLDER or not path.startswith(_MAY_BE_OLDER):
-                counts[path, kind] = count
+            counts[path, kind] = count
     return counts
 
 

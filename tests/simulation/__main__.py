@@ -1,6 +1,7 @@
 """Runs random histories of a cluster. A failure is shortened, and printed with the command that repeats it."""
 
 import argparse
+import json
 import os
 import secrets
 import sys
@@ -9,6 +10,8 @@ from collections import Counter
 from pathlib import Path
 
 from tests.simulation import disks, network, signatures, stories, system
+
+END = "exit status "
 
 
 def _parser():
@@ -21,6 +24,7 @@ def _parser():
     parser.add_argument("--outputs", type=Path, help="write the output of the last history's processes to this file")
     parser.add_argument("--clusters", type=Path, help="keep the clusters' set-up in this folder for later runs")
     parser.add_argument("--keep-going", action="store_true", help="list all failures, and do not shorten them")
+    parser.add_argument("--serve", action="store_true", help="read one list of these options from each line, as JSON")
     return parser
 
 
@@ -63,7 +67,7 @@ def _histories(parser, options):
 
 
 def main(parser, options, clusters):
-    from tests.simulation import programs, runs
+    from tests.simulation import runs
 
     def run(*story):
         report = runs.run(clusters, *story)
@@ -71,7 +75,6 @@ def main(parser, options, clusters):
             options.outputs.write_text(report.outputs)
         return report
 
-    programs.install()
     counts = Counter()
     for seed, kind, steps in _histories(parser, options):
         report = run(kind, steps, seed)
@@ -90,10 +93,21 @@ def main(parser, options, clusters):
     return int(counts["failures"] > 0)
 
 
+def _serve(clusters):
+    """Answers each line with the output, and then the exit status. So the tests import the roles only once."""
+    for line in sys.__stdin__:
+        print(f"{END}{main(_parser(), _parser().parse_args(json.loads(line)), clusters)}", flush=True)
+    return 0
+
+
 if __name__ == "__main__":
     _options = _parser().parse_args()
     _isolate()
     for _layer in (system, disks, network, signatures):
         _layer.install()
+    from tests.simulation import programs
+
+    programs.install()
     with tempfile.TemporaryDirectory(prefix="keyquorum-clusters-") as _folder:
-        sys.exit(main(_parser(), _options, (_options.clusters or Path(_folder)).absolute()))
+        _clusters = (_options.clusters or Path(_folder)).absolute()
+        sys.exit(_serve(_clusters) if _options.serve else main(_parser(), _options, _clusters))

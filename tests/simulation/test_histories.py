@@ -1,5 +1,6 @@
 """Fixed histories of the simulation. It replaces parts of Python, so it runs in a process of its own."""
 
+import json
 import re
 import subprocess
 import sys
@@ -10,20 +11,28 @@ import pytest
 from tests.simulation.stories import read, shorten
 
 pytestmark = pytest.mark.slow
+END = "exit status "
 ROOT = Path(__file__).parents[2]
 
 
 @pytest.fixture(scope="module")
 def simulate(tmp_path_factory):
-    clusters = tmp_path_factory.mktemp("clusters")
+    command = [sys.executable, "-m", "tests.simulation", "--serve", "--clusters", tmp_path_factory.mktemp("clusters")]
 
     def simulate(*arguments):
-        command = [sys.executable, "-m", "tests.simulation", "--clusters", clusters, "--keep-going", *arguments]
-        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        print(json.dumps(["--keep-going", *map(str, arguments)]), file=server.stdin, flush=True)
+        output = ""
+        try:
+            while (line := server.stdout.readline()) and not line.startswith(END):
+                output += line
+        except BaseException:  # after a timeout, the next test would get this one's answer
+            server.kill()
+            raise
+        assert line == f"{END}0\n", output
+        return output
 
-    return simulate
+    with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
+        yield simulate
 
 
 def test_every_operation_works(simulate):

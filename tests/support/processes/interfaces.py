@@ -1,6 +1,6 @@
 """Describes the public interfaces as plain data: Python names, commands, metrics and the wire protocol.
 
-``python -m tests.support.processes.interfaces`` prints the description as JSON. Each release's description is stored in
+``python -m tests.support.processes.interfaces`` prints the description as JSON. That of release 0.5 is stored in
 ``tests/data``, and :func:`broken` lists what was removed or changed since. Additions are allowed.
 """
 

@@ -1,4 +1,4 @@
-"""Tests that programs written for an earlier release keep working: interfaces may grow, but nothing is removed."""
+"""Tests that programs written for release 0.5 keep working: only what the changelog names is removed."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ pytestmark = pytest.mark.slow
 DATA = Path(__file__).parents[2] / "data"
 
 
-@pytest.mark.parametrize("release", ["release_1", "release_2", "release_3", "release_4"])
-def test_names_commands_metrics_and_messages_are_still_there(release: str) -> None:
-    old = json.loads((DATA / release / "interfaces.json").read_text())
+def test_names_commands_metrics_and_messages_are_still_there() -> None:
+    old = json.loads((DATA / "release_5/interfaces.json").read_text())
     new = json.loads(json.dumps(describe()))
     assert broken(old, new) == []

@@ -1,11 +1,11 @@
-"""No test gains a mock without a spec, a patch of a private name, or a cluster on the protocol of release 0.2."""
+"""No test gains a mock without a spec, or a patch of a private name."""
 
 import shutil
 import subprocess
 
 import pytest
 
-from tests.shortcuts import KINDS, LIST, MOCK, OLDER, PATCH, ROOT, found, read_list, shortcuts_in
+from tests.shortcuts import KINDS, LIST, MOCK, PATCH, ROOT, found, read_list, shortcuts_in
 
 
 @pytest.mark.parametrize(
@@ -18,8 +18,6 @@ from tests.shortcuts import KINDS, LIST, MOCK, OLDER, PATCH, ROOT, found, read_l
         ("patch.object(Changes, '_enter', fake)", [PATCH]),
         ("node._clock = clock", [PATCH]),
         ("self._clock = clock; monkeypatch.setattr('a.public', '_value'); patch.object(A, '__init__')", []),
-        ("build_committee(folder)", [OLDER]),
-        ("from tests.support.legacy.older_cluster import older", [OLDER]),
     ],
 )
 def test_a_shortcut_is_recognised(source, kinds):

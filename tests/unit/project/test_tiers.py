@@ -104,7 +104,7 @@ def test_make_test_covers_each_promise_and_each_release():
     for row in rows:
         assert any(has_quick_tests(ROOT / "tests" / name) for name in re.findall(r"`(\S+\.py)`", row)), row
     for name in ("test_release_1.py", "test_later_releases.py"):
-        assert not re.search(r"mark\.(slow|release_check|sampled)", (ROOT / "tests/legacy" / name).read_text())
+        assert "pytestmark = pytest.mark.slow" not in (ROOT / "tests/migration" / name).read_text()
 
 
 def test_no_module_imports_a_test_module():
