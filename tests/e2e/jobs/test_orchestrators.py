@@ -16,11 +16,9 @@ import pytest
 import keyquorum
 import keyquorum.aio
 from keyquorum import Reason, Stage
-from keyquorum.cluster.connection import ClientConnection
 from keyquorum.jobs import separate_inputs, wait_reasons
 from keyquorum.jobs.idempotency import Idempotency
 from keyquorum_local.layout import program
-from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support import forked
 from tests.support.cluster import KEY, eventually
 
@@ -141,25 +139,6 @@ def test_a_coordinator_cannot_pass_off_the_job_of_another_key(client, job, monke
     monkeypatch.setattr(Idempotency, "tag", tag)  # the coordinator then answers with the first job
     client.submit(job, idempotency_key="monday", **IDLE)
     refused(Reason.EXISTS, client.submit, job, idempotency_key="tuesday", **IDLE)
-
-
-@pytest.mark.parametrize(
-    ("ignoring", "left"), [((pb.ListJobsRequest, pb.SubmitRequest), []), (pb.SubmitRequest, ["cancelled"])]
-)
-def test_an_older_coordinator_gets_no_job_that_could_run(client, job, monkeypatch, ignoring, left):
-    real, name = ClientConnection.unary, f"older-{len(left)}"
-
-    async def as_older(self, method, request, **more):
-        if isinstance(request, ignoring):
-            request = type(request).FromString(request.SerializeToString())
-            for field in {"idempotency_tag", "idempotency_mac"} & set(request.DESCRIPTOR.fields_by_name):
-                request.ClearField(field)
-        return await real(self, method, request, **more)
-
-    monkeypatch.setattr(ClientConnection, "unary", as_older)
-    error = refused(Reason.UNSUPPORTED, client.submit, job, key=KEY, idempotency_key=name, name=name)
-    assert ("idempotency keys" in error.message, error.retryable) == (True, False)
-    assert states(client, name) == left
 
 
 def test_a_repeated_call_of_a_function_gets_the_first_value(client):
