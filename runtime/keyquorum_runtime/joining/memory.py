@@ -41,11 +41,14 @@ class JoiningStore:
 
     def get(self, name: str) -> bytes:
         """A note. It is empty if it was never written."""
+        return self._notes(name)[0]
+
+    def _notes(self, *names: str) -> list[bytes]:
         if not self.path.exists():
-            return b""
+            return [b""] * len(names)
         with self._transaction() as database:
-            row = database.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone()
-        return bytes(row[0]) if row else b""
+            rows = [database.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone() for name in names]
+        return [bytes(row[0]) if row else b"" for row in rows]
 
     def note(self, **notes: bytes) -> None:
         """Writes all of these notes, or none."""
@@ -59,13 +62,14 @@ class JoiningStore:
     @property
     def request(self) -> JoinRequest:
         """Raises :class:`StateError` (``NOT_FOUND``) if the folder was set up by hand."""
-        if not self.begun:
+        encoded = self.get("request")
+        if not encoded:
             raise StateError(
                 Reason.NOT_FOUND,
                 f"{self.path.parent} has not joined a cluster's board",
                 next_step="Run `join LINK` for this folder, or `start` for a coordinator. Existing keys are kept.",
             )
-        return JoinRequest.parse(self.get("request"))
+        return JoinRequest.parse(encoded)
 
     @property
     def sponsor(self) -> JoinRequest | None:
@@ -113,9 +117,11 @@ class JoiningStore:
         newer one by hand. With ``strangers``, requests that wait for admission are stored, too. ``keep`` is
         another list of members whose requests stay.
         """
-        own, operator, now = self.request, self.sponsor, int(self.clock())
-        roster, asked_at = self.get("roster").decode(), int(self.get("asked_at") or 0)
-        sponsor = None if operator is None else Sponsor(operator, roster, asked_at, not self.get("unreached"))
+        own, now = self.request, int(self.clock())
+        operator, roster, asked_at, unreached = self._notes("sponsor", "roster", "asked_at", "unreached")
+        sponsor = None
+        if operator:
+            sponsor = Sponsor(JoinRequest.parse(operator), roster.decode(), int(asked_at or 0), not unreached)
         with self._transaction() as database:
             before = set(database.execute("SELECT settled, data FROM items"))
             settled = [data for is_settled, data in before if is_settled]
