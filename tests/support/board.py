@@ -8,6 +8,7 @@ import threading
 import time
 from contextlib import contextmanager
 
+import pytest
 from typer.testing import CliRunner
 
 import keyquorum.cli
@@ -20,8 +21,10 @@ from keyquorum_coordinator.board.service import listening
 from keyquorum_coordinator.board.store import Board
 from keyquorum_coordinator.config import load_config
 from keyquorum_core.changes.rules import ledger_entry_of
+from keyquorum_core.crypto.keywrap import save_keys
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.config import load_config as custodian_config
+from keyquorum_custodian.enrolment import initialise
 from keyquorum_custodian.node import open_node
 from keyquorum_custodian.trust.delivery import DocumentDelivery
 from keyquorum_runtime.joining.board import by_digest
@@ -59,6 +62,15 @@ def command(app, *arguments):
     return result.output
 
 
+@contextmanager
+def _cheap_passphrases():
+    """Argon2id at its cheapest: these passphrases protect nothing."""
+    with pytest.MonkeyPatch.context() as patch:
+        for function in (initialise, save_keys):
+            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 10})
+        yield
+
+
 class Scene:
     def __init__(self, root, cluster="demo"):
         self.root = root
@@ -93,6 +105,7 @@ class Scene:
     def client(self, folder, *arguments):
         return command(keyquorum.cli.build(), *arguments, "--profile", self.root / folder / "profile.toml")
 
+    @_cheap_passphrases()
     def join(self, role, name, *more, folder=None, link=None):
         """Without ``--words``, the command ends after it has sent its request."""
         arguments = ["join", link or self.link.encode(), *more]

@@ -6,9 +6,7 @@ import pytest
 
 from keyquorum.cluster.files.keyfiles import unlock
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.crypto.keywrap import save_keys
 from keyquorum_core.joining.documents import MEMBERS, Document
-from keyquorum_custodian.enrolment import initialise
 from keyquorum_runtime.joining.memory import JoiningStore
 from tests.support.board import PASSPHRASE, Scene
 from tests.support.samples.snapshots import built_once
@@ -34,8 +32,6 @@ def owners_at(scene, **options):
 @built_once
 def _found(root):
     with pytest.MonkeyPatch.context() as patch:
-        for function in (initialise, save_keys):
-            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 10})
         patch.setattr("keyquorum_runtime.system.process.harden", lambda: None)
         with Scene(root / "called").serving() as scene:
             scene.join("operator", "olga", "--first")

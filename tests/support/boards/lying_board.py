@@ -7,8 +7,6 @@ import pytest
 
 from keyquorum.cluster.files.keyfiles import unlock
 from keyquorum_core.attestation.development import DevelopmentVendor
-from keyquorum_core.crypto.keywrap import save_keys
-from keyquorum_custodian.enrolment import initialise
 from keyquorum_runtime.joining.memory import JoiningStore
 from tests.support.board import PASSPHRASE, Scene
 from tests.support.samples.snapshots import built_once
@@ -25,8 +23,6 @@ def _call_and_found(root):
     with known_rsa_keys():
         vendor = DevelopmentVendor.create(now=int(time.time()))
     with pytest.MonkeyPatch.context() as patch:
-        for function in (initialise, save_keys):
-            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 10})
         patch.setattr(DevelopmentVendor, "create", lambda now: vendor)
         patch.setattr("keyquorum_runtime.system.process.harden", lambda: None)
         with Scene(root / "founded").serving() as scene:

@@ -11,7 +11,7 @@ from keyquorum_core.job.service import Service
 from keyquorum_local.layout import SERVICES
 from tests.support import policies
 from tests.support.bed.clock import Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.bed.operator_changes import commit_policy
 from tests.support.data_sets import sealing_key_of
 from tests.support.scenes.gate import signed
@@ -23,14 +23,11 @@ OTHER_CHIP = development_vendor().chip(now=CREATED_AT)
 class Scene:
     """One custodian, and an agent with its keys."""
 
-    found = staticmethod(found_committee)
-
     def __init__(self, folder):
         machines = [*inventory_json()["machines"], inventory_json(OTHER_CHIP)["machines"][0] | {"name": "zrh-2"}]
         self.clock = Clock()
-        self.committee = committee = self.found(folder, clock=self.clock, inventory={"machines": machines})
-        committee.open_all()
-        committee.generate(policy=KeyPolicy(lease_seconds=300, reattest_seconds=100))
+        policy, inventory = KeyPolicy(lease_seconds=300, reattest_seconds=100), {"machines": machines}
+        self.committee = committee = committee_with_key(folder, clock=self.clock, policy=policy, inventory=inventory)
         self.node, self.owner = committee.nodes["ch-1"], committee.owner.identity
         self.keys = RecipientKey.generate(), Identity.generate()
         self.decide_by(policies.ALLOW_ALL + SERVICES)

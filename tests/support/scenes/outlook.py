@@ -40,11 +40,9 @@ from keyquorum_protos.v1 import coordinator_pb2, outlook_pb2
 from keyquorum_runtime.readiness.verdicts import DryRuns
 from keyquorum_runtime.rpc.changes import question_message
 from tests.support import policies
-from tests.support.bed.clock import Clock
-from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make
-from tests.support.custodian import save_keys
-from tests.support.data_sets import SECRET, key_request, sealing_key_of
+from tests.support.custodian import THREE, save_keys
+from tests.support.data_sets import SECRET, Scene, key_request, sealing_key_of
 from tests.support.scenes.changes import acceptance, enter, owners_change, show
 from tests.support.scenes.transitions import continue_log, vouch
 
@@ -84,14 +82,10 @@ class World:
     """alice runs jobs and services, and the hospital has the data."""
 
     def __init__(self, folder):
-        self.clock = Clock()
-        self.committee = committee = found_committee(folder, clock=self.clock)
-        self.hospital, self.alice = save_keys(folder, "hospital", "owner"), committee.owner
-        for name in committee.ids:
-            self.admit(name, "hospital")
-        committee.open_all()
-        committee.generate()
-        self.epoch, self.to, self.version = 1, sealing_key_of(committee), 1
+        built = Scene(folder, THREE, 2)
+        self.committee = committee = built.committee
+        self.clock, self.hospital, self.alice = committee.clock, built.hospital, committee.owner
+        self.epoch, self.to, self.version = 1, built.to, 1
         self.things, self.listed, self.revoked, self._services = [], {}, {}, {}
         self.heir = None
         """The keys that act for the hospital after its transfer, under the hospital's name."""
