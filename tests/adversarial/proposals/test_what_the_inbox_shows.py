@@ -26,7 +26,7 @@ def document(body):
 
 
 def test_a_proposal_above_the_budget_is_listed_and_can_only_be_refused(scene):
-    body, bob = {"k" * 1_000_000: {f"{n:x}": 0 for n in range(60_000)}}, scene.request("bob")
+    body, bob = {"k" * 250_000: {f"{n:x}": 0 for n in range(8_000)}}, scene.request("bob")
     made = post(scene, replace(two_lists(scene)[1], body=body), "per")
     code = f"""
 import resource
@@ -56,12 +56,12 @@ def test_a_small_document_has_a_small_budget_and_can_be_replaced():
 
 
 def test_chosen_values_take_little_time_and_hide_nothing():
-    old = [str(n) for n in range(40_000)]
+    old = [str(n) for n in range(20_000)]
     new = [each if n % 2 else f"x{n}" for n, each in enumerate(old)]
     before, after = document({"a": "\n".join(old)}), document({"a": "\n".join(new), "k" * 100_000: [1] * 20_000})
     start = time.process_time()
     lines = differences(before, after)
-    assert time.process_time() - start < 10
+    assert time.process_time() - start < 5
     assert [each[4:] for each in lines if each[:4] in ("-   ", "    ")] == old
     assert [each[4:] for each in lines if each[:4] in ("+   ", "    ")] == new
 

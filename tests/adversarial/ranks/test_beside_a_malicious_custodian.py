@@ -64,7 +64,7 @@ def test_all_ranks_stop_when_their_job_is_revoked(running, second, client, job, 
     cause(running, "lie")
     submitted = submit(running, client, job, "print('begun', flush=True); time.sleep(100)")
     lines(client, submitted, 2)
-    command(running, capsys, "job", "revoke", submitted.id, "--reason", "test")
+    command(running, capsys, "revoke", "job", submitted.id, "--reason", "test")
     with client.result(submit(running, client, job, TALK), timeout=30) as result:  # this needs both workers
         assert dict(result.files) == TALKED
 

@@ -28,7 +28,6 @@ from keyquorum_gpu_worker.jobs.outcome import JobOutcome
 from keyquorum_gpu_worker.sandbox.runner import JobRun
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import committee_with_key
-from tests.support.scenes.gate import gates
 
 VECTORS = Path(__file__).parents[3] / "docs/spec/vectors/ranks.json"
 
@@ -228,9 +227,7 @@ def test_the_vectors_of_the_statement():
             ResultStatement.parse(jcs.dumps({**json.loads(vector["payload"]), "ranks": ranks}))
 
 
-def test_the_coordinator_cannot_show_the_first_rank_twice_to_hide_the_second(tmp_path):
-    with gates(tmp_path) as (committee, _):
-        own = Job(committee)
-        with pytest.raises(RefusedError, match="not those of the ranks") as caught:
-            own.verify("ab", "ab", lambda _: own.release("a", "ab"))
+def test_the_coordinator_cannot_show_the_first_rank_twice_to_hide_the_second(job):
+    with pytest.raises(RefusedError, match="not those of the ranks") as caught:
+        job.verify("ab", "ab", lambda _: job.release("a", "ab"))
     assert caught.value.reason is Reason.LEAF

@@ -17,7 +17,7 @@ from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import custodian_pb2, restoration_pb2
 from tests.support.bed.ceremonies import with_coordinator
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key, found_committee
 from tests.support.ceremonies import refused
 from tests.support.scenes.restoring import approve, wreck_and_restore
 
@@ -26,9 +26,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory):
-    made = found_committee(tmp_path_factory.mktemp("liar"))
-    made.open_all()
-    made.generate()
+    made = committee_with_key(tmp_path_factory.mktemp("liar"))
     made.close()
     return made
 

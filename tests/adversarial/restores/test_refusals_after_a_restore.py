@@ -1,8 +1,5 @@
 """A restore keeps what a custodian has refused, or says what it does not keep."""
 
-import os
-import subprocess
-import sys
 import time
 from dataclasses import replace
 
@@ -16,7 +13,7 @@ from keyquorum_custodian.operator.backup_files import load_recipient, new_recipi
 from keyquorum_custodian.operator.policy_files import leave_document
 from keyquorum_custodian.release import appraisals
 from keyquorum_custodian.trust.review import DocumentReview
-from tests.support.custodian import PASSPHRASE
+from tests.support.custodian import PASSPHRASE, custodian_command
 from tests.support.policies import ALLOW_ALL
 from tests.support.restores import custodians as disks
 from tests.support.restores.custodians import ME, scene
@@ -35,9 +32,9 @@ FORBID = {"no.cedar": '@id("no") @reason("no") forbid(principal, action, resourc
 
 
 def warnings_of(*arguments):
-    env = os.environ | {"KEYQUORUM_PASSPHRASE": PASSPHRASE, "KEYQUORUM_RECIPIENT_PASSPHRASE": PASSPHRASE}
-    command = [sys.executable, "-m", "keyquorum_custodian", *map(str, arguments)]
-    done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+    done = custodian_command(
+        *map(str, arguments), KEYQUORUM_PASSPHRASE=PASSPHRASE, KEYQUORUM_RECIPIENT_PASSPHRASE=PASSPHRASE
+    )
     assert done.returncode == 0, done.stderr
     return done.stderr
 

@@ -13,7 +13,7 @@ from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_custodian.node import CustodianNode
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1.restoration_pb2_grpc import RestorationStub
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.ceremonies import Destroy, Make
 from tests.support.custodian import Committee
 from tests.support.faults.mortal import MortalCustodian
@@ -30,9 +30,7 @@ def committee(tmp_path: Path) -> Iterator[Committee]:
 
     Since its backup, one epoch was retired and one was destroyed.
     """
-    built = found_committee(tmp_path)
-    built.open_all()
-    built.generate("key-1")
+    built = committee_with_key(tmp_path)
     built.generate("key-2")
     backup = back_up(built, ME)
     Make.rotate(built, "key-1").activate()

@@ -6,7 +6,8 @@ import os
 import shutil
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -29,13 +30,6 @@ pytestmark = pytest.mark.slow
 ME = "no-1"
 _FILE_STEPS = {"os.mkdir", "os.remove", "os.rename", "os.rmdir"}
 _WRITES = ("COMMIT", "PRAGMA wal_checkpoint")
-
-
-@pytest.fixture
-def committee(tmp_path: Path) -> Iterator[Committee]:
-    made = committee_with_key(tmp_path / "all")
-    yield made
-    made.close()
 
 
 def dies(work: Callable[[Callable[[Keystore], None]], object], number: int) -> bool:
@@ -90,7 +84,13 @@ def every_death(folder: Path, work: Callable[[Callable[[Keystore], None]], objec
 
 @pytest.mark.timeout(900)
 @alone
-def test_while_new_keys_are_made(committee: Committee) -> None:
+def test_one_set_of_keys_is_complete_after_each_death(tmp_path: Path) -> None:
+    for check in (while_new_keys_are_made, while_they_are_taken_into_use):
+        with closing(committee_with_key(tmp_path / check.__name__)) as committee:
+            check(committee)
+
+
+def while_new_keys_are_made(committee: Committee) -> None:
     present, folder = committee.roster.custodian(ME), committee.directory(ME)
     committee.close()
 
@@ -111,9 +111,7 @@ def test_while_new_keys_are_made(committee: Committee) -> None:
     assert every_death(folder, work, look) > 12
 
 
-@pytest.mark.timeout(900)
-@alone
-def test_while_they_are_taken_into_use(committee: Committee) -> None:
+def while_they_are_taken_into_use(committee: Committee) -> None:
     present, folder, roster = committee.roster.custodian(ME), committee.directory(ME), committee.roster_envelope
     card = prepared(committee, ME).card.custodian
     committee.close()

@@ -35,16 +35,7 @@ async def skip_a_roster(scene, client):
     return secret
 
 
-async def test_a_new_client_names_the_folder_that_its_copied_profile_lacks(scene):
-    async with program(scene) as running:
-        secret = await skip_a_roster(scene, running)
-        assert await running.cipher("key-1", **ABOUT).decrypt(secret) == b"x"
-        async with keyquorum.aio.connect(running.profile.path, passphrase=PASSPHRASE) as new:
-            with pytest.raises(keyquorum.KeyquorumError, match="folder `rosters`"):
-                await new.keys()
-
-
-async def test_client_takes_no_false_roster_for_a_gap(scene):
+async def test_a_client_takes_no_false_roster_for_a_gap_and_a_new_one_names_the_missing_folder(scene):
     async with program(scene) as client:
         false = transitions.successor(scene.committee, expires_at=scene.committee.roster.expires_at + 7)
         secret = await skip_a_roster(scene, client)
@@ -55,8 +46,10 @@ async def test_client_takes_no_false_roster_for_a_gap(scene):
             with pytest.raises(keyquorum.KeyquorumError):
                 client.profile.fill_gap([junk])
         assert set(client.profile.earlier) == before
-        await client.status()
         assert await client.cipher("key-1", **ABOUT).decrypt(secret) == b"x"
+        async with keyquorum.aio.connect(client.profile.path, passphrase=PASSPHRASE) as new:
+            with pytest.raises(keyquorum.KeyquorumError, match="folder `rosters`"):
+                await new.keys()
 
 
 async def test_client_forgets_a_roster_that_the_fetched_ones_contradict(scene):

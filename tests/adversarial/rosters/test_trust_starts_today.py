@@ -194,8 +194,8 @@ def test_the_owner_sees_which_key_and_epoch_the_courier_has_brought(site, comman
 def test_the_fingerprint_of_the_operators_alone_does_not_replace_the_roster(site, capsys):
     before = replace(site.old, oldest_release="")
     older = site.endorsed(before, site.stolen).operators
-    assert run(f"{PACK} --profile profile.toml --operators {older}".split()) == 1
-    assert run(f"{PACK} --identity alice.key.json --operators {older}".split()) == 0
+    assert run(f"{PACK} --profile profile.toml --fingerprint {older}".split()) == 1
+    assert run(f"{PACK} --identity alice.key.json --fingerprint {older}".split()) == 0
     assert "compare the roster's fingerprint" in capsys.readouterr().err
     with pytest.raises(KeyquorumError) as caught:
         site.endorsed(site.old, site.stolen).require_fingerprint(older)

@@ -34,37 +34,22 @@ async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_
         assert error.message == "the roster has expired"
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("work", ["job", "sealed file"])
-async def test_a_running_client_begins_no_new_work_after_the_end_of_its_roster(scene, tmp_path, work):
+async def test_a_running_client_does_nothing_after_the_end_of_its_roster(scene, tmp_path):
+    """Thieves of a quorum's keys can give everything else a new date.
+
+    They could also state that a stranger may seal for the owner, or name their own identity for a grant.
+    """
     await scene.run(await scene.plan(CeremonyKind.ROTATE))
-    async with connect(scene) as client:
-        session = client._session
-        # Only the roster ends. A thief of a quorum's keys can give everything else a new date.
-        object.__setattr__(session.profile.roster, "expires_at", int(session.clock()))
-        if work == "job":
-            error = await fails(Reason.EXPIRED, client.submit(job_folder(tmp_path / "job"), key="key-1"))
-        else:
-            error = await fails(Reason.EXPIRED, client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT))
-        assert error.message == "the roster has expired"
-
-
-async def test_a_running_client_opens_no_sealed_file_after_the_end_of_its_roster(scene, tmp_path):
-    """Whoever has stolen a quorum's keys can state that a stranger may seal for the owner."""
-    await scene.run(await scene.plan(CeremonyKind.ROTATE))
-    async with connect(scene) as client:
-        assert (await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).sealed
-        session = client._session
-        object.__setattr__(session.profile.roster, "expires_at", int(session.clock()))
-        error = await fails(Reason.EXPIRED, client.decrypt(tmp_path / "sealed", tmp_path / "plain"))
-        assert error.message == "the roster has expired"
-
-
-async def test_it_believes_no_statement_after_the_end_of_its_roster(scene):
-    """Thieves of a quorum's old keys could name their own identity for a grant, or for the code of a request."""
-    async with connect(scene) as client:
-        session = client._session
-        assert await GrantMethods(session).fingerprint_of("alice")
-        object.__setattr__(session.profile.roster, "expires_at", int(session.clock()))
-        error = await fails(Reason.EXPIRED, GrantMethods(session).fingerprint_of("alice"))
-        assert error.message == "the roster has expired"
+    async with connect(scene) as used, connect(scene) as unused:
+        assert (await used.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).sealed
+        grants = GrantMethods(used._session)
+        assert await grants.fingerprint_of("alice")
+        for client in (used, unused):
+            object.__setattr__(client.profile.roster, "expires_at", int(time.time()))
+        for call in (
+            unused.submit(job_folder(tmp_path / "job"), key="key-1"),
+            unused.encrypt("key-1", b"data", tmp_path / "new", **ABOUT),
+            used.decrypt(tmp_path / "sealed", tmp_path / "plain"),
+            grants.fingerprint_of("alice"),
+        ):
+            assert (await fails(Reason.EXPIRED, call)).message == "the roster has expired"

@@ -46,9 +46,7 @@ def test_a_date_that_follows_from_a_withheld_statement_is_marked(world):
     shown = world.status((question, envelopes, attached))[name]
     assert shown.stops_at < honest.stops_at - 100 * 86400
     for each in (honest, shown):
-        page = render(
-            "data_sets", found=SearchListing([HoldingRow(name, "", None, each)], 0, "", judged=True)
-        ).body.decode()
+        page = render("data_sets", found=SearchListing([HoldingRow(name, "", None, each)], 0, "")).body.decode()
         until = page.split("<small>until")[1].split("</small>")[0]
         rows = _prospect(each, ""), _prospects("data", [each], 0)
         assert ["unverified" in until, *("*" in row[-1].plain for row in rows)] == [each is shown] * 3

@@ -446,23 +446,23 @@ async def test_keys_are_not_called_ready_because_the_coordinator_hides_them(scen
     assert "not serving" in await awaited_keys(scene, dataclasses.replace(honest, keys=(), custodians=silent))
 
 
-async def test_a_hidden_epoch_is_listed_all_the_same(scene):
-    """``rekey`` takes from this list which epochs a stolen folder still opens."""
-    await scene.run(await scene.plan(CeremonyKind.ROTATE))
-    async with connect(scene) as client:
-        before = [(each.epoch, each.state, each.roster_digest) for each in await client.key_epochs("key-1")]
-        assert [each[:2] for each in before] == [(2, "active"), (1, "retired")]
-        hide_epoch(scene, 1)
-        assert [(each.epoch, each.state, each.roster_digest) for each in await client.key_epochs("key-1")] == before
+async def test_a_hidden_epoch_is_listed_released_and_kept_again(scene):
+    """``rekey`` takes from the list of epochs which of them a stolen folder still decrypts."""
 
+    async def listed():
+        return [(epoch.epoch, epoch.state, epoch.roster_digest) for epoch in await client.key_epochs("key-1")]
 
-async def test_an_epoch_that_may_decrypt_again_is_kept_although_it_is_hidden(scene):
     async with connect(scene) as client:
         cipher = client.cipher("key-1", name="secrets", **ABOUT)
         await cipher.encrypt(b"secret")
         await client.key_rotate("key-1")
-        await cipher.set_oldest(2)
-        assert await cipher.release_epochs() == (1,)
+        before = await listed()
+        assert [row[:2] for row in before] == [(2, "active"), (1, "retired")]
+        with hide_epoch(scene, 1):
+            assert await listed() == before
+            assert [(epoch.epoch, epoch.kept) for epoch in (await cipher.state()).epochs] == [(2, False), (1, True)]
+            await cipher.set_oldest(2)
+            assert await cipher.release_epochs() == (1,)
         with hide_epoch(scene, 1) as calls:
             await cipher.set_oldest(1)
         assert calls
@@ -517,14 +517,3 @@ async def test_an_old_card_is_not_taken_for_a_finished_rekey(scene, capsys):
         status = await asyncio.to_thread(run, line)
     shown = capsys.readouterr()
     assert (status, "useless" in shown.out, "has no new keys" in shown.err) == (1, False, True), shown
-
-
-async def test_a_hidden_epoch_of_a_small_secret_is_shown_and_released(scene):
-    async with connect(scene) as client:
-        cipher = client.cipher("key-1", name="secrets", **ABOUT)
-        await cipher.encrypt(b"secret")
-        await client.key_rotate("key-1")
-        hide_epoch(scene, 1)
-        assert [(each.epoch, each.kept) for each in (await cipher.state()).epochs] == [(2, False), (1, True)]
-        await cipher.set_oldest(2)
-        assert await cipher.release_epochs() == (1,)
