@@ -34,34 +34,23 @@ async def enter(scene, client, keys, value, replaces=""):
     return digest
 
 
-async def leave_and_lose_the_quorum(scene, monkeypatch):
-    owners = Owners(scene)
-    await owners.transfer(owners.alice, owners.new("carol"))
-    for name in scene.committee.ids[:2]:  # one restarts, and a liar is silent
-        await scene.down(name)
-
-
 async def bundle_of(scene, service):
     database = scene.running.server.job_requests.jobs.database
     return await database.read(lambda session: session.get_one(ServiceRow, service.id).bundle)
 
 
-async def test_a_retired_key_deletes_no_data_while_no_quorum_answers(scene, tmp_path, monkeypatch):
+async def test_a_retired_key_ends_no_data_and_no_service_while_no_quorum_answers(scene, folder, tmp_path):
+    owners = Owners(scene)
     async with connect(scene) as client:
         await push(scene, client, tmp_path)
         store = Store(client._session)
-        entry = await store.get("d")
-        await leave_and_lose_the_quorum(scene, monkeypatch)
+        entry, service = await store.get("d"), await client.service_create(folder, **TERMS)
+        await owners.transfer(owners.alice, owners.new("carol"))
+        for name in scene.committee.ids[:2]:  # one restarts, and a liar is silent
+            await scene.down(name)
         await fails(Reason.UNKNOWN_OWNER, store.remove(entry.header, time.time()))
-
-
-async def test_a_retired_key_withdraws_no_service_while_no_quorum_answers(scene, folder, monkeypatch):
-    alice = scene.committee.owner
-    async with connect(scene) as client:
-        service = await client.service_create(folder, **TERMS)
-        await leave_and_lose_the_quorum(scene, monkeypatch)
-        withdrawal = Withdrawal(owner="alice", identity=alice.identity.public, service="model")
-        await fails(Reason.UNKNOWN_OWNER, enter(scene, client, alice, withdrawal))
+        withdrawal = Withdrawal(owner="alice", identity=owners.alice.identity.public, service="model")
+        await fails(Reason.UNKNOWN_OWNER, enter(scene, client, owners.alice, withdrawal))
     assert await bundle_of(scene, service)
 
 
