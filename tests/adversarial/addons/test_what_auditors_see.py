@@ -19,10 +19,10 @@ from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, chan
 from scripts.vectors.vector_files import NOW, identity
 from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
 from tests.support.bed.lies import rewrite_status_statements
-from tests.support.keys.earlier_quorums import caller, grow, invent
+from tests.support.keys.earlier_quorums import caller, grown, invent
 from tests.support.logs.vectors import Ledger
 
-__all__ = ["running_cluster", "scene"]
+__all__ = ["grown", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 ROSTER = sign_roster(FIRST, [identity("ann")])
@@ -50,18 +50,17 @@ async def canaries_of_the_audit(scene, monkeypatch, tmp_path):
     return list(read.call_args.kwargs["canaries"])
 
 
-async def test_the_audit_counts_no_real_key_as_a_drill(scene, monkeypatch, tmp_path):
-    digest, envelope = invent(scene, 2, canary=True)
-    await grow(scene)
+async def test_the_audit_counts_no_real_key_as_a_drill(grown, monkeypatch, tmp_path):
+    digest, envelope = invent(grown, 2, canary=True)
 
     def name_invention(status):
         next(row for row in status.epochs if row.epoch == 2).certificate_digest = digest
 
-    rewrite_status_statements(scene, lambda answer: answer.statements.clear())
-    scene.wire.rewrite("Cluster/Status", name_invention)
+    rewrite_status_statements(grown, lambda answer: answer.statements.clear())
+    grown.wire.rewrite("Cluster/Status", name_invention)
     for rpc in ("Keys/List", "Keys/ListEpochs"):
-        scene.wire.rewrite(rpc, lambda answer: answer.keys.add(key_id="key-1", epoch=2, certificate=envelope))
-    assert await canaries_of_the_audit(scene, monkeypatch, tmp_path) == []
+        grown.wire.rewrite(rpc, lambda answer: answer.keys.add(key_id="key-1", epoch=2, certificate=envelope))
+    assert await canaries_of_the_audit(grown, monkeypatch, tmp_path) == []
 
 
 async def test_the_audit_knows_a_true_canary(scene, monkeypatch, tmp_path):
@@ -79,10 +78,9 @@ def test_a_change_with_a_false_time_stays_in_the_report_of_its_period(tmp_path):
         assert (facts.before, facts.after) == (1, 1)
 
 
-async def test_an_epoch_keeps_its_rule_when_the_roster_has_a_weaker_one(scene):
-    await grow(scene)
-    await next_roster(scene, rule={"at_least": 2})
-    async with connect(scene) as client:
+async def test_an_epoch_keeps_its_rule_when_the_roster_has_a_weaker_one(grown):
+    await next_roster(grown, rule={"at_least": 2})
+    async with connect(grown) as client:
         (key,) = (each for each in (await client.status()).keys if each.active)
     assert key.survival.losses == 2
 

@@ -11,7 +11,7 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import coordinator_pb2 as cpb
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.ceremonies import Make
 from tests.support.custodian import PASSPHRASE
 from tests.support.data_sets import sealing_key_of
@@ -26,9 +26,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize("change", ["witness", "log"])
 def test_the_courier_does_not_choose_the_roster_of_unpack(tmp_path, monkeypatch, capsys, change):
     site = Site.__new__(Site)
-    site.folder, site.committee = tmp_path, (c := found_committee(tmp_path / "c"))
-    c.open_all()
-    c.generate()
+    site.folder, site.committee = tmp_path, (c := committee_with_key(tmp_path / "c"))
     enter(c, Make.rotate(c, "key-1").confirm().certificate)
     file = json.loads(sealing_key_of(c, epoch=2).encoded)
     site._run()

@@ -18,7 +18,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.release.protocol import ReleaseEntry, open_share
 from tests.support.agents import describe
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.client_world import job_folder
 from tests.support.data_sets import FIVE, key_request, sealing_key_of
 from tests.support.scenes import gate
@@ -26,9 +26,7 @@ from tests.support.scenes import gate
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    committee = found_committee(tmp_path_factory.mktemp("cluster"), FIVE, {"at_least": 3}, quota=2)
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(tmp_path_factory.mktemp("cluster"), FIVE, {"at_least": 3}, quota=2)
     to = sealing_key_of(committee)
     yield committee, to
     committee.close()

@@ -10,7 +10,7 @@ from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.packed.packing import PackedJob, _own_info, pack, unpack
 from keyquorum.jobs.packed.sections import framed
 from keyquorum_core.errors import Reason
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.ceremonies import refused
 from tests.support.data_sets import sealing_key_of
 
@@ -21,9 +21,7 @@ pytestmark = pytest.mark.slow
 def site(tmp_path_factory):
     """Two packed jobs in ``carried``. The owner's copies of their keys are in ``inside``."""
     top = tmp_path_factory.mktemp("site")
-    committee = found_committee(top / "cluster")
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(top / "cluster")
     to = sealing_key_of(committee)
     committee.close()
     for name in ("job", "carried"):

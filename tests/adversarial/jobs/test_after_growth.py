@@ -23,10 +23,12 @@ from tests.support.bed.lies import (
 from tests.support.custodian import PASSPHRASE
 from tests.support.keys.earlier_quorums import (
     LIARS,
+    add_two_custodians,
     approved,
     forge,
     give_policy,
     grow,
+    grown,
     identity,
     invent,
     push,
@@ -35,15 +37,8 @@ from tests.support.keys.earlier_quorums import (
     zeros,
 )
 
-__all__ = ["running_cluster", "scene"]
+__all__ = ["grown", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
-
-
-async def grow_only(scene):
-    await scene.running.server.changes.take_offers(decide=True)
-    await next_roster(scene, add=("jp-1", "JP"), rule={"at_least": 3})
-    await next_roster(scene, add=("de-1", "DE"))
-    give_policy(scene)
 
 
 async def plant(scene, cipher, old_roster, digest, envelope):
@@ -94,7 +89,7 @@ async def test_rewrap_moves_no_file_to_an_earlier_rule(scene, tmp_path, to_epoch
     await next_roster(scene, rule={"at_least": 2})
     async with connect(scene) as client:
         await approved(scene, client.key_rotate("key-1", renew=True))
-    await grow_only(scene)
+    await add_two_custodians(scene)
     async with connect(scene) as client:
         if to_epoch:
             await approved(scene, client.key_rotate("key-1", renew=True))
@@ -171,9 +166,8 @@ async def test_the_status_shows_no_dead_data_as_working(scene, tmp_path, how):
     assert (data.state, status.healthy) == ("fails", False)
 
 
-async def test_the_status_shows_no_real_key_as_a_canary(scene):
-    digest, envelope = invent(scene, 2, canary=True)
-    await grow(scene)
+async def test_the_status_shows_no_real_key_as_a_canary(grown):
+    digest, envelope = invent(grown, 2, canary=True)
 
     def relist(listed):
         next(x for x in listed.epochs if x.epoch == 2).certificate_digest = digest
@@ -181,12 +175,12 @@ async def test_the_status_shows_no_real_key_as_a_canary(scene):
     def edit(answer):
         del answer.statements["de-1"]
         for name in LIARS:
-            resign(scene, answer, name, "epochs", changes_pb2.EpochList, relist)
+            resign(grown, answer, name, "epochs", changes_pb2.EpochList, relist)
 
-    rewrite_status_statements(scene, edit)
-    scene.wire.rewrite("Cluster/Status", relist)
-    list_as_epoch_2(scene, envelope)
-    async with connect(scene) as client:
+    rewrite_status_statements(grown, edit)
+    grown.wire.rewrite("Cluster/Status", relist)
+    list_as_epoch_2(grown, envelope)
+    async with connect(grown) as client:
         status = await client.status()
     assert (status.healthy, [x.canary for x in status.keys if x.active]) == (False, [False])
 
@@ -196,7 +190,7 @@ async def test_no_new_work_a_week_after_growth_without_a_renewal(scene, tmp_path
     await scene.running.server.changes.take_offers(decide=True)
     async with connect(scene) as client:
         (tmp_path / "k").write_bytes((await client.key_export("key-1")).encoded)
-    await grow_only(scene)
+    await add_two_custodians(scene)
     async with connect(scene) as client:
         for call in (
             client.encrypt("key-1", b"x", **ABOUT),
@@ -214,17 +208,16 @@ async def test_no_new_work_a_week_after_growth_without_a_renewal(scene, tmp_path
         offline(tmp_path / "k", None, None, scene.committee.folder / "profile.toml")
 
 
-async def test_an_idle_client_after_shrinking(scene, tmp_path):
-    await grow(scene)
-    async with connect(scene) as client:
+async def test_an_idle_client_after_shrinking(grown, tmp_path):
+    async with connect(grown) as client:
         cipher = client.cipher("key-1", **ABOUT)
         old = await cipher.encrypt(b"old")
         for name in ("sealed", "keyed"):
             await client.encrypt("key-1", io.BytesIO(b"x"), tmp_path / name, data_key=name == "keyed", **ABOUT)
-        await next_roster(scene, remove="de-1")
-        await next_roster(scene, remove="jp-1", rule={"at_least": 2})
-        async with connect(scene) as other:
-            await approved(scene, other.key_rotate("key-1", renew=True))
+        await next_roster(grown, remove="de-1")
+        await next_roster(grown, remove="jp-1", rule={"at_least": 2})
+        async with connect(grown) as other:
+            await approved(grown, other.key_rotate("key-1", renew=True))
         assert epoch_of(await cipher.rewrap(old)) == 3
         for name in ("sealed", "keyed"):
             assert (await client.rewrap(tmp_path / name)).epoch == 3

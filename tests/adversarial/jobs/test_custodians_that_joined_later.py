@@ -1,6 +1,5 @@
 """A job's data is older than some of the job's custodians (G6)."""
 
-import asyncio
 from types import SimpleNamespace
 
 import pytest
@@ -10,35 +9,35 @@ from keyquorum_custodian.keys.data_epochs import DataEpochFinder
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.services.leasing import Leasing
 from tests.support.agents import describe
-from tests.support.bed.cluster import connect, running_cluster, scene
+from tests.support.bed.cluster import cluster_after, connect
 from tests.support.ceremonies import refused
 from tests.support.jobs.changed_rules import attempt, granted, impatient, scratch, submit
 from tests.support.keys.earlier_quorums import approved, give_policy, grow, with_bob
 from tests.support.keys.invented_epochs import agents_config
 
-__all__ = ["impatient", "running_cluster", "scene", "scratch", "with_bob"]
+__all__ = ["impatient", "scratch", "with_bob"]
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-async def grown(scene, tmp_path):
-    """A job folder. Its data is under epoch 2, with "2 of 3". Epoch 3 has "3 of 5"."""
+async def grow_after_a_grant(scene):
     async with connect(scene) as alice:
         await approved(scene, alice.key_rotate("key-1"))
-    folder = await granted(scene, tmp_path)
+    await granted(scene, scene.folder.parent)
     await grow(scene, epoch=3)
     for name in ("jp-1", "de-1"):
         add_owner(scene.committee.directory(name) / "owners", (scene.committee.folder / "bob.pub.json").read_bytes())
-    return folder
+
+
+@pytest.fixture
+async def scene(with_bob, tmp_path, monkeypatch):
+    """The data of the folder ``job`` is under epoch 2, with "2 of 3". Epoch 3 has "3 of 5"."""
+    async with cluster_after(grow_after_a_grant, tmp_path, monkeypatch) as scene:
+        yield scene
 
 
 async def bring_back(scene, name):
     await scene.up(name)
-    async with asyncio.timeout(30):
-        while True:
-            if await scene.running.server.job_requests.fanout.probe_some([name]):
-                return
-            await asyncio.sleep(0.2)
+    await scene.probe(name)
 
 
 async def grant_in_status(scene):
@@ -47,8 +46,8 @@ async def grant_in_status(scene):
     return grant
 
 
-async def test_a_job_needs_a_quorum_of_each_epoch_and_no_more(scene, grown, tmp_path, scratch):
-    job, grant = await submit(scene, grown), await grant_in_status(scene)
+async def test_a_job_needs_a_quorum_of_each_epoch_and_no_more(scene, tmp_path, scratch):
+    job, grant = await submit(scene, tmp_path / "job"), await grant_in_status(scene)
     assert (grant.state, grant.losses, len(grant.serving)) == ("works", 1, 5), grant.cause
     async with connect(scene) as alice:
         (data,) = (each for each in (await alice.status()).prospects if each.kind == "data")
@@ -70,7 +69,7 @@ def header(epoch, layout="file"):
     return SimpleNamespace(key_id="key-1", epoch=epoch, description=SimpleNamespace(layout=layout))
 
 
-async def test_only_a_living_epoch_of_other_custodians_needs_no_seeds(scene, grown):
+async def test_only_a_living_epoch_of_other_custodians_needs_no_seeds(scene):
     node = scene.committee.nodes["jp-1"]
     later = node.gate._data_epochs
     assert (later.in_use(header(2)).epoch, later.in_use(header(2)).indices) == (2, ())
@@ -84,7 +83,7 @@ async def test_only_a_living_epoch_of_other_custodians_needs_no_seeds(scene, gro
     refused(Reason.KEY_STATE, later.in_use, header(2))
 
 
-async def test_an_agent_has_a_place_only_with_a_quorum_of_each_epoch(scene, grown, tmp_path, monkeypatch):
+async def test_an_agent_has_a_place_only_with_a_quorum_of_each_epoch(scene, tmp_path, monkeypatch):
     folder = describe(tmp_path / "model", "model", 'shared = true\ndata = ["d"]', 'sev-snp.image = "worker"')
     egress = '@id("out") permit (principal, action == Action::"egress", resource) when { context.destination == "*" };'
     give_policy(scene, egress, version=51)

@@ -22,9 +22,11 @@ from tests.support.bed.lies import (
 from tests.support.keys.earlier_quorums import (
     LIARS,
     approved,
+    first_roster,
     forge,
     give_policy,
     grow,
+    grown,
     push,
     resign,
     stub,
@@ -34,22 +36,21 @@ from tests.support.keys.earlier_quorums import (
 from tests.support.keys.invented_epochs import agents_config
 from tests.support.scenes.transitions import successor
 
-__all__ = ["running_cluster", "scene"]
+__all__ = ["grown", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("end", ["destroyed", "no longer decrypt"])
-async def test_two_of_five_forge_no_ciphertext_under_an_ended_epoch(scene, end):
-    rule = scene.committee.quorum
-    await grow(scene)
-    async with connect(scene) as client, connect(scene) as other:
+async def test_two_of_five_forge_no_ciphertext_under_an_ended_epoch(grown, end):
+    rule = first_roster(grown).quorum_of()
+    async with connect(grown) as client, connect(grown) as other:
         cipher = client.cipher("key-1", **ABOUT)
         await cipher.state()
-        zeros(scene, stub(client), rule, 1)
+        zeros(grown, stub(client), rule, 1)
         assert await cipher.decrypt(forge(cipher._scope, 1, b"the stated limit")) == b"the stated limit"
         if end == "destroyed":
-            await approved(scene, other.key_destroy("key-1", 1))
+            await approved(grown, other.key_destroy("key-1", 1))
         else:
             await other.cipher("key-1", **ABOUT).set_oldest(2)
         for call in (cipher.decrypt, cipher.rewrap):
@@ -57,23 +58,21 @@ async def test_two_of_five_forge_no_ciphertext_under_an_ended_epoch(scene, end):
                 await call(forge(cipher._scope, 1, b"forged"))
 
 
-async def test_a_derived_key_of_an_earlier_rule_ends_with_its_epoch(scene, monkeypatch):
-    await grow(scene)
-    async with connect(scene) as client, connect(scene) as other:
+async def test_a_derived_key_of_an_earlier_rule_ends_with_its_epoch(grown, monkeypatch):
+    async with connect(grown) as client, connect(grown) as other:
         asked = {"key": "key-1", "epoch": 1, "export_control": "", "classification": ABOUT["classification"]}
         answered = await key_requests.derive(client._session, DATA_PURPOSE, "data", **asked)
-        await approved(scene, other.key_destroy("key-1", 1))
+        await approved(grown, other.key_destroy("key-1", 1))
         monkeypatch.setattr(key_requests, "gather", AsyncMock(return_value=answered))  # as the liars can
         with pytest.raises(KeyquorumError, match="was destroyed"):
             await key_requests.derive(client._session, DATA_PURPOSE, "data", **asked)
 
 
-async def test_two_of_five_cannot_show_refused_data_of_the_present_epoch_as_working(scene, tmp_path):
-    await grow(scene)
-    async with connect(scene) as client:
-        await push(scene, client, tmp_path)
+async def test_two_of_five_cannot_show_refused_data_of_the_present_epoch_as_working(grown, tmp_path):
+    async with connect(grown) as client:
+        await push(grown, client, tmp_path)
         only = 'action in [Action::"release", Action::"open"]'
-        give_policy(scene, f'@id("no") forbid (principal, {only}, resource) when {{ resource.owner == "alice" }};', 51)
+        give_policy(grown, f'@id("no") forbid (principal, {only}, resource) when {{ resource.owner == "alice" }};', 51)
         status = await client.status()
         (data,) = (each for each in status.prospects if each.kind == "data")
         assert (data.state, data.epoch, len(data.refusals), status.healthy) == ("fails", 2, 5, False)
@@ -88,10 +87,10 @@ async def test_two_of_five_cannot_show_refused_data_of_the_present_epoch_as_work
     def state(answer):
         del answer.statements["jp-1"], answer.statements["de-1"]
         for name in LIARS:
-            resign(scene, answer, name, "outlook", outlook_pb2.Outlook, lie)
+            resign(grown, answer, name, "outlook", outlook_pb2.Outlook, lie)
 
-    rewrite_status_statements(scene, state)
-    async with connect(scene) as client:
+    rewrite_status_statements(grown, state)
+    async with connect(grown) as client:
         status = await client.status()
         (data,) = (each for each in status.prospects if each.kind == "data")
         assert (data.state, status.healthy) == ("unknown", False)

@@ -43,8 +43,10 @@ from tests.support.keys.earlier_quorums import (
     ForgedStream,
     approved,
     bobs_profile,
+    first_roster,
     forged_outcome,
     grow,
+    grown,
     held,
     identity,
     invent,
@@ -55,7 +57,7 @@ from tests.support.keys.earlier_quorums import (
 from tests.support.keys.invented_epochs import agents_config
 from tests.support.ledger import MemoryLog
 
-__all__ = ["running_cluster", "scene", "with_bob"]
+__all__ = ["grown", "running_cluster", "scene", "with_bob"]
 pytestmark = pytest.mark.slow
 
 
@@ -98,10 +100,9 @@ def forged_file(roster, path, owner, owner_identity, signer):
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("claim", ["signer", "owner", "nothing"])
-async def test_a_grantee_decrypts_only_the_owners_files(scene, tmp_path, claim):
-    c, stranger = scene.committee, Identity.generate()
-    rule, roster = c.quorum, c.roster
-    await grow(scene)
+async def test_a_grantee_decrypts_only_the_owners_files(grown, tmp_path, claim):
+    c, stranger = grown.committee, Identity.generate()
+    roster = first_roster(grown)
     owner = stranger if claim == "owner" else c.owner.identity
     header, parts = forged_file(roster, tmp_path / "f", "alice", owner.public, stranger if claim == "signer" else owner)
     now = int(time.time())
@@ -114,9 +115,9 @@ async def test_a_grantee_decrypts_only_the_owners_files(scene, tmp_path, claim):
         "listed": True,
     }
     grant = Grant(data_sha256=header.digest, to="bob", **terms).sign(stranger)
-    scene.wire.rewrite("Sealing/ListGrants", lambda answer: answer.grants.add(grant=grant))
-    async with bobs_profile(scene) as bob:
-        liars_open(scene, bob, rule, header, parts, grant)
+    grown.wire.rewrite("Sealing/ListGrants", lambda answer: answer.grants.add(grant=grant))
+    async with bobs_profile(grown) as bob:
+        liars_open(grown, bob, roster.quorum_of(), header, parts, grant)
         if claim == "nothing":
             assert (await bob.decrypt(tmp_path / "f", io.BytesIO())).owner == "alice"
             return
@@ -124,18 +125,19 @@ async def test_a_grantee_decrypts_only_the_owners_files(scene, tmp_path, claim):
             await bob.decrypt(tmp_path / "f", io.BytesIO())
 
 
-async def destroyed(scene):
-    await grow(scene)
-    async with connect(scene) as client:
-        await approved(scene, client.key_destroy("key-1", 1))
+@pytest.fixture
+async def destroyed(grown):
+    """The epoch with "2 of 3" is destroyed."""
+    async with connect(grown) as client:
+        await approved(grown, client.key_destroy("key-1", 1))
+    return grown
 
 
-async def test_a_forged_lock_gets_no_share_of_a_held_result(scene, monkeypatch):
-    c, carol, mine = scene.committee, Identity.generate(), RecipientKey.generate()
-    await destroyed(scene)
+async def test_a_forged_lock_gets_no_share_of_a_held_result(destroyed, monkeypatch):
+    c, carol, mine = destroyed.committee, Identity.generate(), RecipientKey.generate()
     manifest = c.manifest(owner="carol", owner_identity=carol.public, options=JobOptions(data={"/data": "a" * 64}))
     job = m.job_id(m.payload(manifest))
-    async with connect(scene) as alice, bobs_profile(scene) as bob:
+    async with connect(destroyed) as alice, bobs_profile(destroyed) as bob:
         keys = [await x._session.unlocked("owner") for x in (alice, bob)]
         reviewers = [Reviewer(x.name, x.identity.public, x.recipient.public) for x in keys]
         real, *_ = held(job, manifest, reviewers, b"PATIENT RECORDS")
@@ -143,39 +145,37 @@ async def test_a_forged_lock_gets_no_share_of_a_held_result(scene, monkeypatch):
         for client, (own, other) in ((alice, lock.reviewers), (bob, lock.reviewers[::-1])):
             # The same sealed shares. The other reviewer is always last, and has the attacker's key.
             false = write_start(replace(lock, reviewers=(own, replace(other, hpke=mine.public))))
-            outcome = await forged_outcome(scene, manifest, carol, false, *held(job, manifest, reviewers, b"")[1:])
+            outcome = await forged_outcome(destroyed, manifest, carol, false, *held(job, manifest, reviewers, b"")[1:])
             got = serve_review(monkeypatch, outcome, false)
             with pytest.raises(KeyquorumError, match="UNSEAL"):
                 await client.grant_show(job, to=other.name)
             assert not got
 
 
-async def test_no_review_of_an_invented_job_under_a_destroyed_epoch(scene, monkeypatch):
-    c, stranger = scene.committee, Identity.generate()
-    await destroyed(scene)
-    async with connect(scene) as alice, bobs_profile(scene) as bob:
+async def test_no_review_of_an_invented_job_under_a_destroyed_epoch(destroyed, monkeypatch):
+    c, stranger = destroyed.committee, Identity.generate()
+    async with connect(destroyed) as alice, bobs_profile(destroyed) as bob:
         real_bob = (await bob._session.unlocked("owner")).identity.public
         options = JobOptions(delegate=Delegate("x", stranger.public))
         manifest = c.manifest(owner="bob", owner_identity=real_bob, options=options)
         job, me = m.job_id(m.payload(manifest)), Reviewer("alice", c.owner.identity.public, c.owner.recipient.public)
         made = held(job, manifest, [me], b"invented")
-        serve_review(monkeypatch, await forged_outcome(scene, manifest, stranger, *made), made[0])
+        serve_review(monkeypatch, await forged_outcome(destroyed, manifest, stranger, *made), made[0])
         with pytest.raises(KeyquorumError, match="never acted for bob"):
             await alice.grant_review(job)
 
 
-async def test_no_result_of_an_invented_delegate_under_a_destroyed_epoch(scene):
-    c, stranger = scene.committee, Identity.generate()
-    await destroyed(scene)
+async def test_no_result_of_an_invented_delegate_under_a_destroyed_epoch(destroyed):
+    c, stranger = destroyed.committee, Identity.generate()
     manifest = c.manifest(options=JobOptions(delegate=Delegate("ci", stranger.public, "github")))
     job, key = m.job_id(m.payload(manifest)), RecipientKey.generate()
     made = held(job, manifest, [Reviewer("x", stranger.public, key.public)], b"invented")
-    outcome = await forged_outcome(scene, manifest, stranger, *made)
+    outcome = await forged_outcome(destroyed, manifest, stranger, *made)
     part = read_start(io.BytesIO(made[0])).shares(stranger.public, key)["alice"]
     decision = ReviewDecision(hashlib.sha256(made[0]).hexdigest(), "x", "alice", True)
     outcome.decisions.append(decision.carrying(part, c.owner.recipient.public).sign(stranger))
     outcome.artifacts["result"] = made[0]
-    async with connect(scene) as alice:
+    async with connect(destroyed) as alice:
         alice._session.connection("owner").jobs.GetOutcome = AsyncMock(return_value=outcome)
         with pytest.raises(KeyquorumError, match="never acted for alice"):
             await alice.result(job)

@@ -11,7 +11,7 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.ceremonies import refused
 from tests.support.data_sets import sealing_key_of
 
@@ -21,9 +21,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     top = tmp_path_factory.mktemp("site")
-    committee = found_committee(top / "cluster")
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(top / "cluster")
     to = sealing_key_of(committee)
     committee.close()
     (top / "job").mkdir()

@@ -14,7 +14,7 @@ from keyquorum_coordinator.storage.database import CeremonyRow
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
-from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
+from tests.support.bed.cluster import cluster_after, connect, next_roster, running_cluster, scene
 from tests.support.jobs.changed_rules import attempt, change_rule, granted, impatient, scratch, submit
 from tests.support.keys.earlier_quorums import approved, bobs_profile, give_policy, push, with_bob
 from tests.support.rights.services import TERMS, folder
@@ -41,16 +41,23 @@ async def test_no_run_is_spent_without_a_quorum_of_the_datas_epoch(scene, tmp_pa
     assert end.outcome == "completed", end.reason
 
 
-async def job_before_a_rewrap(scene, tmp_path):
-    """A job of epoch 2. Its data has moved from epoch 1 to epoch 3, which has another rule."""
-    folder = await granted(scene, tmp_path)
+async def submit_and_rewrap(scene):
+    folder = await granted(scene, scene.folder.parent)
     async with connect(scene) as alice:
         await approved(scene, alice.key_rotate("key-1"))
-    job = await submit(scene, folder)
+    await submit(scene, folder)
     await change_rule(scene, 3)
     async with connect(scene) as alice:
         await alice.data_rewrap("d")
-    return job
+
+
+@pytest.fixture
+async def rewrapped(with_bob, tmp_path, monkeypatch):
+    """A cluster, and bob's job of epoch 2. Its data has moved from epoch 1 to epoch 3, which has another rule."""
+    async with cluster_after(submit_and_rewrap, tmp_path, monkeypatch) as scene:
+        async with bobs_profile(scene) as bob:
+            (job,) = await bob.jobs()
+        yield scene, job
 
 
 async def kept(scene):
@@ -59,8 +66,8 @@ async def kept(scene):
     return await database.read(lambda session: session.query(ServiceHeaderRow).count())
 
 
-async def test_an_earlier_job_needs_only_its_own_quorum_after_a_rewrap(scene, tmp_path, scratch):
-    job = await job_before_a_rewrap(scene, tmp_path)
+async def test_an_earlier_job_needs_only_its_own_quorum_after_a_rewrap(rewrapped, tmp_path, scratch):
+    scene, job = rewrapped
     await change_rule(scene, 2)
     assert await kept(scene) == 1
     await scene.down("is-1")
@@ -69,16 +76,16 @@ async def test_an_earlier_job_needs_only_its_own_quorum_after_a_rewrap(scene, tm
     assert await kept(scene) == 0
 
 
-async def test_a_deleted_job_keeps_no_header(scene, tmp_path):
-    job = await job_before_a_rewrap(scene, tmp_path)
+async def test_a_deleted_job_keeps_no_header(rewrapped):
+    scene, job = rewrapped
     async with bobs_profile(scene) as bob:
         await bob.cancel(job.id)
         await bob.delete(job.id)
     assert await kept(scene) == 0
 
 
-async def test_an_erasure_without_one_receipt_ends_no_job(scene, tmp_path, scratch, monkeypatch):
-    job = await job_before_a_rewrap(scene, tmp_path)
+async def test_an_erasure_without_one_receipt_ends_no_job(rewrapped, tmp_path, scratch, monkeypatch):
+    scene, job = rewrapped
     receipt, erased = DestroyDriver._receipt, asyncio.Barrier(3)
 
     async def denied(self, link, request):

@@ -19,7 +19,7 @@ from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.crypto.signing import Identity, merge, peek_payload, sign
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.ceremonies import Destroy, Make, Rebuild, approve, derived, leave_behind, refused
 from tests.support.custodian import THREE, TWO_OF_THREE, Committee
 from tests.support.faults.ceremony_lies import LIES
@@ -32,8 +32,7 @@ ONE, TWO, THIRD = "ch-1", "is-1", "no-1"
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory: pytest.TempPathFactory) -> Committee:
-    built = found_committee(tmp_path_factory.mktemp("hostile"), THREE, TWO_OF_THREE)
-    built.generate()
+    built = committee_with_key(tmp_path_factory.mktemp("hostile"), THREE, TWO_OF_THREE)
     built.close()
     return built
 

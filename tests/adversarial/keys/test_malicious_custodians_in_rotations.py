@@ -15,7 +15,7 @@ from keyquorum_custodian.ceremonies.context import CeremonyContext
 from keyquorum_custodian.server.calls.services import CeremoniesService
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.bed.ceremonies import ceremony_engine
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.ceremonies import Make, free_epoch, refused
 from tests.support.data_sets import FIVE
 from tests.support.direct import DirectFanout, end_of
@@ -30,18 +30,14 @@ ME, OTHER = "ch-1", "no-1"
 
 @pytest.fixture
 def committee(tmp_path):
-    committee = found_committee(tmp_path / "committee")
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(tmp_path / "committee")
     yield committee
     committee.close()
 
 
 @pytest.fixture
 def five(tmp_path):
-    committee = found_committee(tmp_path / "five", FIVE, {"at_least": 3})
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(tmp_path / "five", FIVE, {"at_least": 3})
     yield committee
     committee.close()
 

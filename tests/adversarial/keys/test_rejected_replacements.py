@@ -6,7 +6,7 @@ import asyncio
 import json
 import os
 import shutil
-from contextlib import contextmanager
+from contextlib import closing
 
 import pytest
 
@@ -27,7 +27,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_custodian.ceremonies.make import ShareStepAnswer
 from tests.support.bed import cluster
 from tests.support.bed.ceremonies import with_coordinator
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import copy_of_committee, found_committee
 from tests.support.ceremonies import Destroy, Make, Rebuild, approve, derived, refused
 from tests.support.scenes.changes import enter
 from tests.support.scenes.promises import FIVE, open_committee
@@ -39,9 +39,7 @@ pytestmark = pytest.mark.slow
 NEW = "is-1"
 
 
-@contextmanager
-def replaced(folder, size):
-    """The roster has other keys for NEW. The ledger has epoch 2, and its rotation is due."""
+def with_other_keys(folder, size):
     with open_committee(folder, size, KeyPolicy(rotate_after_seconds=60)) as (committee, clock):
         enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
         committee.close()
@@ -54,7 +52,12 @@ def replaced(folder, size):
                 assert size == 3 or name == NEW  # only with "2 of 3" does the roster need the other admins
                 node.ceremonies.approvals.decide(row.request_id, row.subject, approve=True)
         vouch(committee)
-        yield committee
+    return committee
+
+
+def replaced(folder, size):
+    """The roster has other keys for NEW. The ledger has epoch 2, and its rotation is due."""
+    return closing(copy_of_committee(with_other_keys, folder, size))
 
 
 def others(committee):

@@ -17,7 +17,7 @@ from keyquorum_custodian.operator import ledger_alarms
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import from_status
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.custodian import Committee
 from tests.support.faults.mortal import MortalCustodian
 from tests.support.ledger import update_message
@@ -56,8 +56,7 @@ class Mortal(MortalCustodian):
 
 @pytest.fixture
 async def mortal(tmp_path: Path) -> AsyncIterator[Mortal]:
-    committee = found_committee(tmp_path)
-    committee.generate()
+    committee = committee_with_key(tmp_path)
     committee.close()
     custodian = Mortal(committee)
     yield custodian

@@ -16,7 +16,7 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.log_trust import DECISION_AGE
 from keyquorum_core.operators.roster_entries import IndependentWitness
 from tests.support.bed.clock import Clock
-from tests.support.bed.committee import change_roster, found_committee
+from tests.support.bed.committee import change_roster, committee_with_key
 from tests.support.custodian import THREE, TWO_OF_THREE
 from tests.support.two_faced import TwoFaced
 
@@ -37,9 +37,7 @@ def attacked(
     rule: Mapping[str, object] = TWO_OF_THREE,
 ) -> Iterator[tuple[TwoFaced, Clock]]:
     clock = Clock()
-    built = found_committee(folder, committee, rule, clock=clock)
-    built.open_all()
-    built.generate()
+    built = committee_with_key(folder, committee, rule, clock=clock)
     built.owner_request()  # a history that all custodians share
     try:
         yield TwoFaced(built, corrupt), clock

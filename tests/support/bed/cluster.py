@@ -7,6 +7,7 @@ import dataclasses
 import io
 import shutil
 from contextlib import asynccontextmanager
+from functools import cache
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
@@ -41,7 +42,7 @@ async def next_roster(scene, **changes):
     await scene.stop()
     new_roster(committee, **changes)
     write_roster(config, committee.roster, committee.operator.identity)
-    await _start_again(scene, config)
+    await start_again(scene, config)
     await enter_roster(scene)
 
 
@@ -50,10 +51,10 @@ def without_previous_rules(monkeypatch):
     monkeypatch.setattr("keyquorum_core.operators.previous_rules.GRACE_SECONDS", -86400)
 
 
-async def _start_again(scene, config):
+async def start_again(scene, config, **options):
     for name in scene.committee.ids:
         await scene.up(name)
-    scene.running = await Running.again(config, scene.committee)
+    scene.running = await Running.again(config, scene.committee, **options)
     scene.operator = scene.running.caller("operator", "olga")
 
 
@@ -63,8 +64,7 @@ async def enter_roster(scene):
     await scene.running.server.changes.take_offers(decide=True)
 
 
-def connect(scene):
-    """A new client for the owner alice and the operator olga."""
+def _write_profile(scene):
     committee, config = scene.committee, scene.running.config
     text = (
         f'cluster = "demo"\ncoordinator = "{config.listen}"\ncoordinator_name = "main"\nroster = "roster.json"\n'
@@ -78,7 +78,12 @@ def connect(scene):
     (committee.folder / "profile.toml").write_text(text)
     # With a shared file, an open client would get each roster from there, and not from the custodians.
     (own := committee.folder / f"profile-{committee.roster.version}.toml").write_text(text)
-    return keyquorum.aio.connect(own, passphrase=PASSPHRASE)
+    return own
+
+
+def connect(scene):
+    """A new client for the owner alice and the operator olga."""
+    return keyquorum.aio.connect(_write_profile(scene), passphrase=PASSPHRASE)
 
 
 def add_owners(committee, owners):
@@ -117,7 +122,7 @@ async def copy_of(build, folder, monkeypatch):
         saved.value = await build(saved.folder, FURTHER_OWNERS, KEY_POLICY)
     saved.copy_to(folder)
     scene = CeremonyScene(saved.value.at(folder / "custodians"), folder / "coordinator")
-    await _start_again(scene, load_config(scene.folder))
+    await start_again(scene, load_config(scene.folder))
     try:
         yield scene
     finally:
@@ -132,6 +137,27 @@ async def running_cluster(tmp_path, monkeypatch):
     """Other fixtures build on this name, because many modules have a ``scene`` of their own."""
     async with copy_of(_found, tmp_path, monkeypatch) as scene:
         await enter_roster(scene)  # it waits until the coordinator has heard all custodians
+        yield scene
+
+
+@cache
+def _building(prepare):
+    async def build(folder, _owners, _policy):
+        with pytest.MonkeyPatch.context() as monkeypatch:
+            async with copy_of(_found, folder, monkeypatch) as scene:
+                await enter_roster(scene)
+                await prepare(scene)
+        return scene.committee
+
+    return build
+
+
+@asynccontextmanager
+async def cluster_after(prepare, folder, monkeypatch):
+    """Runs a copy of the usual cluster as ``prepare(scene)`` has left it."""
+    async with copy_of(_building(prepare), folder, monkeypatch) as scene:
+        _write_profile(scene)  # the copied one has the snapshot's paths
+        await enter_roster(scene)
         yield scene
 
 

@@ -1,5 +1,6 @@
 """The small test bed: newly founded custodians in this process, and a ledger in memory."""
 
+import copy
 import shutil
 import time
 
@@ -36,6 +37,18 @@ def committee_with_key(
     return committee
 
 
+def copy_of_committee(build, folder, *arguments) -> Committee:
+    """An open copy of the committee that ``build(folder, *arguments)`` returns, with a copy of its clock."""
+    saved = snapshot(build, *arguments)
+    if not saved.is_built:
+        original = build(saved.folder, *arguments)
+        original.close()
+        saved.value = original
+    committee = saved.value.copy(folder, copy.copy(saved.value.clock))
+    committee.open_all()
+    return committee
+
+
 def change_roster(committee: Committee, **changes) -> None:
     """Restarts all custodians with the next roster, and commits it.
 
@@ -61,6 +74,7 @@ def commit_roster(committee: Committee) -> None:
     for node in nodes:
         if asked(node, "lost-custodian"):
             approve(node, "lost-custodian")
+            node.reader.settle()  # on a clock that stands still, the next cosignatures are not new
     committee.commit()
     enter_offers(committee, *committee.ids)
     committee.commit()

@@ -27,6 +27,7 @@ from keyquorum_core.derivation import Combiner, encode_contributions, key_check,
 from keyquorum_core.job import manifest as m
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.release.ciphertext import NONCE_BYTES, SlotKey
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest
@@ -38,7 +39,7 @@ from keyquorum_gpu_worker.sharing.held_results import HeldResultWriter
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import reviews_pb2
 from tests.support.bed import cluster as stated
-from tests.support.bed.cluster import connect, next_roster
+from tests.support.bed.cluster import cluster_after, connect, next_roster
 from tests.support.bed.lies import (
     rewrite_stored_data_sets,
 )
@@ -68,15 +69,35 @@ def give_policy(scene, more="", version=50):
         node.bulletins.accept(sign_bulletin(made, [committee.operator.identity]))
 
 
-async def grow(scene, epoch=2):
-    """From "2 of 3" to "3 of 5". key-1 gets this epoch under the new rule."""
+async def add_two_custodians(scene):
+    """From "2 of 3" to "3 of 5"."""
     await scene.running.server.changes.take_offers(decide=True)
     await next_roster(scene, add=("jp-1", "JP"), rule={"at_least": 3})
     await next_roster(scene, add=("de-1", "DE"))
     give_policy(scene)
+
+
+async def grow(scene, epoch=2):
+    """From "2 of 3" to "3 of 5". key-1 gets this epoch under the new rule."""
+    await add_two_custodians(scene)
     async with connect(scene) as client:
         assert (await approved(scene, client.key_rotate("key-1", renew=True))).epoch == epoch
     assert not scene.committee.quorum.is_qualified(LIARS)
+
+
+@pytest.fixture
+async def grown(tmp_path, monkeypatch):
+    """A running cluster after :func:`grow`. bob is an owner too."""
+    monkeypatch.setattr(stated, "FURTHER_OWNERS", ("bob",))
+    async with cluster_after(grow, tmp_path, monkeypatch) as scene:
+        yield scene
+
+
+def first_roster(scene):
+    """The roster with "2 of 3"."""
+    committee = scene.committee
+    earlier = committee.folder / "rosters/1.json"
+    return peek_roster(earlier.read_bytes()) if earlier.exists() else committee.roster
 
 
 def text_of(page):
@@ -167,11 +188,10 @@ def identity(scene, name):
 
 def invent(scene, epoch, **policy):
     """A certificate under the roster "2 of 3". It needs only the liars' keys, so they can sign it at any time."""
-    c = scene.committee
-    plan = c.plan(
-        "key-1", epoch, kind=CeremonyKind.ROTATE, certificate="0" * 64, policy=KeyPolicy(absent_at_most=1, **policy)
-    )
-    made = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(c.quorum.seed_count)), ("ch-1",))
+    first, policy = first_roster(scene), KeyPolicy(absent_at_most=1, **policy)
+    terms = {"roster_digest": first.digest, "quorum": first.quorum_of(), "policy": policy}
+    plan = scene.committee.plan("key-1", epoch, kind=CeremonyKind.ROTATE, certificate="0" * 64, **terms)
+    made = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(plan.quorum.seed_count)), ("ch-1",))
     return made.digest, sign_many([identity(scene, x) for x in LIARS], CERTIFICATE_TYPE, made.to_payload())
 
 

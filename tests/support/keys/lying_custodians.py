@@ -10,7 +10,7 @@ from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, StateError
 from tests.support.bed.ceremonies import with_coordinator
-from tests.support.bed.cluster import without_repairs
+from tests.support.bed.cluster import copy_of, enter_roster
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import TWO_OF_THREE
 from tests.support.scenes.ceremony_scene import refusal
@@ -36,14 +36,19 @@ async def destroy(scene, key_id, epoch):
     await task
 
 
+async def _found_four(folder, _owners, _policy):
+    names = [("ch-1", "CH"), ("de-1", "DE"), ("fr-1", "FR"), ("se-1", "SE")]
+    committee = found_committee(folder / "custodians", names, TWO_OF_THREE)
+    async with with_coordinator(committee, folder / "coordinator") as scene:
+        await scene.generate()
+    return committee
+
+
 @pytest.fixture
 async def four(tmp_path, monkeypatch):
     """With "2 of 4", honest co-holders have all seeds."""
-    without_repairs(monkeypatch)
-    names = [("ch-1", "CH"), ("de-1", "DE"), ("fr-1", "FR"), ("se-1", "SE")]
-    committee = found_committee(tmp_path / "custodians", names, TWO_OF_THREE)
-    async with with_coordinator(committee, tmp_path / "coordinator") as scene:
-        await scene.generate()
+    async with copy_of(_found_four, tmp_path, monkeypatch) as scene:
+        await enter_roster(scene)
         yield scene
 
 

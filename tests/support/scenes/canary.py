@@ -21,10 +21,22 @@ from keyquorum_custodian.trust.owners import add_owner
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import Committee, save_keys
+from tests.support.samples.snapshots import snapshot
 
 FIVE = (("ch-1", "CH"), ("ch-2", "CH"), ("is-1", "IS"), ("jp-1", "JP"), ("no-1", "NO"))
 CANARY, REAL = "canary", "canary-not"
 DRILL = "0d" * 16
+
+
+def _found(folder: Path, clock: Callable[[], float]) -> tuple[Committee, LoadedKeys]:
+    committee = found_committee(folder, FIVE, {"at_least": 3}, clock=clock)
+    drill = save_keys(folder, "drill", "owner")
+    for name in committee.ids:
+        add_owner(committee.directory(name) / "owners", (folder / "drill.pub.json").read_bytes(), canary=True)
+    committee.generate(REAL)
+    committee.generate(CANARY, policy=KeyPolicy(canary=True))
+    committee.close()
+    return committee, drill
 
 
 @dataclass
@@ -38,14 +50,12 @@ class CanaryScene:
     @classmethod
     def build(cls, folder: Path, *, real_time: bool = False) -> CanaryScene:
         clock: Callable[[], float] = time.time if real_time else Clock()
-        committee = found_committee(folder, FIVE, {"at_least": 3}, clock=clock)
-        drill = save_keys(folder, "drill", "owner")
-        for name in committee.ids:
-            public = (folder / "drill.pub.json").read_bytes()
-            add_owner(committee.directory(name) / "owners", public, canary=True)
+        saved = snapshot(_found, real_time)
+        if not saved.is_built:
+            saved.value = _found(saved.folder, clock)
+        original, drill = saved.value
+        committee = original.copy(folder, clock)
         committee.open_all()
-        committee.generate(REAL)
-        committee.generate(CANARY, policy=KeyPolicy(canary=True))
         return cls(committee, clock, drill)
 
     def request(self, key_id: str = CANARY, owner: LoadedKeys | None = None, epoch: int = 1) -> ReleaseRequest:

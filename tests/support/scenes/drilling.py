@@ -11,6 +11,7 @@ from pathlib import Path
 from keyquorum_coordinator.admin.drills.engine import DrillEngine, TimelineEvent
 from keyquorum_coordinator.admin.drills.identity import DRILL_PUBLIC, load_drill_key
 from keyquorum_coordinator.admin.drills.rehearsal import Order
+from keyquorum_coordinator.config import load_config
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
@@ -19,9 +20,11 @@ from keyquorum_core.drill_report import DrillReport
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.trust.owners import add_owner
-from tests.support.bed.cluster import enter_roster
+from tests.support.bed.ceremonies import with_coordinator
+from tests.support.bed.cluster import enter_roster, start_again
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import Committee
+from tests.support.samples.snapshots import snapshot
 from tests.support.scenes.ceremony_scene import CeremonyScene
 from tests.support.vendor import known_rsa_keys
 
@@ -43,15 +46,6 @@ class DrillScene(CeremonyScene):
         keys = load_drill_key(self.running.config.directory)
         assert keys is not None
         return keys
-
-    async def equip(self) -> None:
-        """Add the drill owner to every custodian, for canary keys only. Create one canary key and one real key."""
-        public = (self.running.config.directory / DRILL_PUBLIC).read_bytes()
-        for name in self.committee.ids:
-            add_owner(self.committee.directory(name) / "owners", public, canary=True)
-        await self.generate(REAL)
-        await self.generate(CANARY, policy=KeyPolicy(canary=True, retain_seconds=0))
-        self.approve()
 
     async def drill(self, kind: str, key_id: str = CANARY, documents: tuple[bytes, bytes] = (b"", b"")) -> DrillReport:
         """Run a drill to its end and return its report."""
@@ -79,18 +73,29 @@ def drill_documents(committee: Committee, keys: LoadedKeys, version: int = 1) ->
     return revocation, signed(version + 1, name_of(revocation).digest, lifted=[entry])
 
 
+async def _found(folder: Path) -> Committee:
+    committee = found_committee(folder / "committee", FIVE, {"at_least": 3})
+    async with with_coordinator(committee, folder / "coordinator") as scene:
+        public = (scene.running.config.directory / DRILL_PUBLIC).read_bytes()
+        for name in committee.ids:
+            add_owner(committee.directory(name) / "owners", public, canary=True)
+        await scene.generate(REAL)
+        await scene.generate(CANARY, policy=KeyPolicy(canary=True, retain_seconds=0))
+        scene.approve()
+    return committee
+
+
 @asynccontextmanager
 async def open_drills(folder: Path) -> AsyncIterator[DrillScene]:
-    committee = found_committee(folder / "committee", FIVE, {"at_least": 3})
-    documents = committee.founding
-    scene = DrillScene(committee, folder / "coordinator")
-    await scene.start()
+    """Runs a snapshot's copy. Every custodian knows the drill owner, for canary keys only."""
+    saved = snapshot(_found)
+    if not saved.is_built:
+        saved.value = await _found(saved.folder)
+    saved.copy_to(folder)
+    scene = DrillScene(saved.value.at(folder / "committee"), folder / "coordinator")
+    await start_again(scene, load_config(scene.folder))
     try:
         await enter_roster(scene)
-        config = scene.running.config
-        for document in (*documents, (config.directory / config.bulletins / "policy.json").read_bytes()):
-            await scene.running.server.changes.enter(document)
-        await scene.equip()
         with known_rsa_keys():
             yield scene
     finally:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from tests.support.bed.clock import Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.custodian import THREE, Committee
 
 __all__ = ["FIVE", "open_committee"]
@@ -17,16 +17,10 @@ FIVE = (("ch-1", "CH"), ("ch-2", "CH"), ("is-1", "IS"), ("jp-1", "JP"), ("no-1",
 
 
 @contextmanager
-def open_committee(
-    folder: Path, size: int = 3, policy: KeyPolicy | None = None, *, found: Callable[..., Committee] = found_committee
-) -> Iterator[tuple[Committee, Clock]]:
+def open_committee(folder: Path, size: int = 3, policy: KeyPolicy | None = None) -> Iterator[tuple[Committee, Clock]]:
     """ "2 of 3" or "3 of 5" custodians that serve, with epoch 1 of ``key-1``, by default on a 30-day schedule."""
     clock = Clock()
     members, threshold = (THREE, 2) if size == 3 else (FIVE, 3)
-    committee = found(folder, members, {"at_least": threshold}, clock=clock)
-    try:
-        committee.open_all()
-        committee.generate(policy=policy or KeyPolicy(retain_seconds=30 * 86400))
+    policy = policy or KeyPolicy(retain_seconds=30 * 86400)
+    with closing(committee_with_key(folder, members, {"at_least": threshold}, clock=clock, policy=policy)) as committee:
         yield committee, clock
-    finally:
-        committee.close()
