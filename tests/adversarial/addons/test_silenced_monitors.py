@@ -49,20 +49,28 @@ class Endless:
         return b"".join(self.node(8 * int(level), each) for each in indexes)
 
 
-async def alarms(at, files, seconds, max_age=3600):
-    """Those of a monitor that runs for so long."""
-    events, state = [], WatchState(at.folder / "state", at.folder / "evidence")
+async def alarms(at, files, *, until=None, max_age=3600):
+    """Those of a monitor's first round, or of all rounds until it raises the alarm ``until``."""
+    raised, state = set(), WatchState(at.folder / "state", at.folder / "evidence")
+
+    def report(event):
+        if event.alarm:
+            raised.add(str(event.kind))
+            if str(event.kind) == until and not limit.expired():  # a round may never end
+                limit.reschedule(0)
+
     with serve(files) as server, suppress(TimeoutError):
         source = HttpSource(server.url)
         monitor = Monitor(source, lambda: at.world.trust, state, Watching({"demo"}, max_age, 0, 86400))
         try:
-            async with asyncio.timeout(seconds):
-                while True:
-                    await monitor.round(events.append)
+            async with asyncio.timeout(20) as limit:
+                await monitor.round(report)
+                while until:
                     await asyncio.sleep(0.2)
+                    await monitor.round(report)
         finally:
             await source.close()
-    return {str(each.kind) for each in events if each.alarm}
+    return raised
 
 
 @pytest.mark.sampled(1)
@@ -72,16 +80,16 @@ async def test_an_endless_log_does_not_silence_the_monitor(tmp_path, by, expecte
     at = desk(tmp_path, EARLIER)
     at.log.files[f"cosigned/{AHEAD}"] = at.log.checkpoint(int(time.time()) - 86400 + 3)
     at.publish(by=BEHIND)
-    assert not await alarms(at, at.log.files, 1)
+    assert not await alarms(at, at.log.files)
     await asyncio.sleep(3)
     at.publish([release()], by=BEHIND)
     files = Endless(at.log)
     at.log.files[f"cosigned/{AHEAD}"] = at.world.cosigned(2**40, files.node(40, 0), int(time.time()), by)
-    assert expected in await alarms(at, files, 6, max_age=3)
+    assert expected in await alarms(at, files, until=expected, max_age=3)
 
 
 async def test_a_new_monitor_that_never_reads_the_log_raises_an_alarm(tmp_path):
-    assert await alarms(desk(tmp_path, EARLIER), {}, 3, max_age=1) == {"stalled"}
+    assert await alarms(desk(tmp_path, EARLIER), {}, until="stalled", max_age=1) == {"stalled"}
 
 
 @pytest.mark.parametrize(

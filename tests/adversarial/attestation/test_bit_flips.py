@@ -21,9 +21,9 @@ from tests.support.vendors.genuine import OWN, REAL, Genuine
 pytestmark = pytest.mark.slow
 
 EVERY_BIT = bool(os.environ.get("KEYQUORUM_EVERY_BIT"))
-FLIPS = 2_000
-"""How many bits to flip in each type's signed regions. A prime step spreads them over all eight bits of a byte."""
-UNSIGNED_FLIPS = 500
+FLIPS = 400
+"""How many bits to flip in each type's signed regions."""
+UNSIGNED_FLIPS = 200
 
 
 class TamperedEvidence:

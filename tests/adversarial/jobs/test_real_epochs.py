@@ -52,8 +52,7 @@ async def test_an_earlier_quorum_cannot_choose_the_rule_or_the_lease(scene):
         await fails(Reason.EPOCH, client.key("key-1", 2))
 
 
-@pytest.mark.parametrize("case", ["a stranger's", "ended by its id", "revoked by its name"])
-async def test_a_quorum_of_an_earlier_rule_cannot_choose_an_agents_service(scene, tmp_path, case):
+async def test_a_quorum_of_an_earlier_rule_cannot_choose_an_agents_service(scene, tmp_path):
     """Two custodians were a quorum when the epoch was made. Now all three are needed."""
     committee = scene.committee
     certificate, earlier = (await scene.running.server.ceremonies.key("key-1", 1)).certificate, committee.roster
@@ -75,14 +74,14 @@ async def test_a_quorum_of_an_earlier_rule_cannot_choose_an_agents_service(scene
         assert (await agent.lease())[0].key(0) == liars.root
 
     try:
-        await lease(liars := await listed(alice))
-        if case == "a stranger's":
-            liars = await listed(Identity.generate())
-        else:
-            what = {"ends": (revocation_id(liars.subject),)} if case == "ended by its id" else {"service": "model"}
+        for how in ("by its id", "by its name"):
+            await lease(liars := await listed(alice))
+            what = {"ends": (revocation_id(liars.subject),)} if how == "by its id" else {"service": "model"}
             value = Withdrawal(owner="alice", identity=alice.public, **what)
+            if how == "by its id":
+                await fails(Reason.NO_QUORUM, lease(await listed(Identity.generate())))
             await scene.running.server.changes.enter(owners_change(committee, alice, value))
-        await fails(Reason.NO_QUORUM, lease(liars))
+            await fails(Reason.NO_QUORUM, lease(liars))
     finally:
         await agent.close()
 

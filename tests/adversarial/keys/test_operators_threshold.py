@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from contextlib import closing
 
 import pytest
 
@@ -14,19 +15,24 @@ from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, sign, sign_many
 from keyquorum_core.errors import Reason
-from tests.support.bed.committee import change_roster
+from tests.support.bed.committee import change_roster, copy_of_committee
 from tests.support.ceremonies import Destroy, Make, approve, refused
 from tests.support.scenes.promises import open_committee
 
 pytestmark = pytest.mark.slow
 
 
+def with_two_operators(folder):
+    with open_committee(folder) as (committee, _):
+        committee.further_operators = [LoadedKeys("per", "operator", Identity.generate(), RecipientKey.generate())]
+        change_roster(committee, operator_threshold=2)
+    return committee
+
+
 @pytest.fixture
 def committee(tmp_path):
     """A committee with two operators, olga and per. Both must sign a roster."""
-    with open_committee(tmp_path) as (committee, _):
-        committee.further_operators = [LoadedKeys("per", "operator", Identity.generate(), RecipientKey.generate())]
-        change_roster(committee, operator_threshold=2)
+    with closing(copy_of_committee(with_two_operators, tmp_path)) as committee:
         yield committee
 
 
@@ -40,19 +46,16 @@ def test_one_of_two_operators_destroys_nothing(committee):
     refused(Reason.SIGNATURE_MISSING, plan.propose_one, "ch-1")
 
 
-@pytest.mark.parametrize(
-    "weaker",
-    [{"retain_seconds": 0}, {"absent_at_most": 2}, {"lease_seconds": 7200}, {"reattest_seconds": 3600}],
-    ids=lambda change: next(iter(change)),
-)
-@pytest.mark.parametrize("kind", [CeremonyKind.ROTATE, CeremonyKind.GENERATE])
-def test_weakening_a_policy_takes_both(committee, weaker, kind):
-    policy = dataclasses.replace(KeyPolicy(), **weaker)
-    alone = by_olga_alone(committee, Make.rotate(committee, "key-1", policy=policy, kind=kind))
-    for name in committee.ids:
-        refused(Reason.SIGNATURE_MISSING, alone.propose_one, name)
-    if kind is CeremonyKind.ROTATE:
-        assert Make.rotate(committee, "key-1", policy=policy).activate(), "both operators may"
+def test_weakening_a_policy_takes_both(committee):
+    weaker = {"retain_seconds": 0, "absent_at_most": 2, "lease_seconds": 7200, "reattest_seconds": 3600}
+    present = KeyPolicy(retain_seconds=30 * 86400)
+    for field, value in weaker.items():
+        policy = dataclasses.replace(present, **{field: value})
+        for kind in (CeremonyKind.ROTATE, CeremonyKind.GENERATE):
+            alone = by_olga_alone(committee, Make.rotate(committee, "key-1", policy=policy, kind=kind))
+            for name in committee.ids:
+                assert f"changed: {field}" in refused(Reason.SIGNATURE_MISSING, alone.propose_one, name).actual
+    assert Make.rotate(committee, "key-1", policy=KeyPolicy(**weaker)).activate(), "both operators may"
 
 
 @pytest.mark.parametrize(

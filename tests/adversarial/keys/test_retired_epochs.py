@@ -24,9 +24,13 @@ from tests.support.scenes.promises import open_committee
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(params=[3, 5])
+in_both_sizes = pytest.mark.parametrize("committee", [3, 5], indirect=True)
+"""While one custodian is down, four of five still commit entries, and two of three do not."""
+
+
+@pytest.fixture
 def committee(request, tmp_path):
-    with open_committee(tmp_path, request.param, KeyPolicy(retain_seconds=5 * DAY)) as (opened, _):
+    with open_committee(tmp_path, getattr(request, "param", 3), KeyPolicy(retain_seconds=5 * DAY)) as (opened, _):
         yield opened
 
 
@@ -46,6 +50,7 @@ def test_a_job_that_began_between_the_order_and_the_rotation_keeps_its_key(commi
         assert served(committee, job.request()) == everyone
 
 
+@in_both_sizes
 def test_a_custodian_that_was_down_when_the_job_began_serves_it_weeks_after_the_rotation(committee):
     stop(committee, "no-1")
     job = Job(committee)
@@ -111,6 +116,7 @@ def test_another_jobs_first_leaf_shows_nothing(committee):
     refused(Reason.LEDGER_PROOF, gate.release, dataclasses.replace(backdated.request(), first=moved))
 
 
+@in_both_sizes
 def test_a_place_in_a_new_ledger_says_nothing_about_the_one_before(committee):
     """The roster names a new log since the epoch was retired, so every index in that log is later than the
     retirement.

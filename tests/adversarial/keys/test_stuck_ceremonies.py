@@ -12,7 +12,7 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import PLAN_LIFETIME, CeremonyKind
 from keyquorum_core.errors import Reason, UnavailableError
 from tests.support.bed.ceremonies import with_coordinator
-from tests.support.bed.cluster import next_roster, running_cluster, scene
+from tests.support.bed.cluster import next_roster, running_cluster, scene, start_again
 from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import order
 from tests.support.keys.earlier_quorums import give_policy
@@ -41,13 +41,16 @@ async def replace(scene, name):
 
 
 async def test_an_erasure_ends_after_its_plan_has_expired(scene, monkeypatch):
-    end = int(time.time()) + 15
-    plan = await scene.plan(CeremonyKind.DESTROY, created_at=end - PLAN_LIFETIME)
+    ahead = 0
+    await scene.stop()
+    scene.committee.clock = lambda: time.time() + ahead
+    await start_again(scene, scene.running.config, clock=scene.committee.clock)
+    plan = await scene.plan(CeremonyKind.DESTROY, created_at=int(time.time()) + 45 - PLAN_LIFETIME)
     monkeypatch.setattr(driver, "APPROVAL_PATIENCE", PLAN_LIFETIME)
     async with approving(scene):
         with refuses(scene, "erase", NO):
             assert "at erase" in str(await refusal(scene.run(plan)))
-    await until(lambda: time.time() > end + 1)
+    ahead = 47
     assert not await still_open(scene)
     await destroy(scene, "key-1", 1)
     assert scene.committee.nodes[LIAR].keystore.epoch("key-1", 1).state == "destroyed"
