@@ -106,7 +106,7 @@ async def test_g5_a_malformed_refusal_keeps_no_plaintext_beyond_the_lease(tmp_pa
 async def test_g5_a_coordinator_that_is_gone_ends_the_job_at_the_deadline(tmp_path: Path) -> None:
     async with scene(FakeCluster, tmp_path) as here:
         job = here.cluster.submit({"main.py": WAITS})
-        run = asyncio.create_task(here.run(job, heartbeat_seconds=3600))
+        run = asyncio.create_task(here.run(job, heartbeat_seconds=3600, telling_seconds=0.2))
         await here.until(lambda: "job confined" in here.said)
         await here.cluster.stop()
         here.clock.ahead += 601
@@ -167,7 +167,7 @@ async def test_an_owner_s_terms_are_no_worker_s(tmp_path: Path) -> None:
     """A custodian that grants no lease at all is at fault, and its share does not count."""
     async with scene(FakeCluster, tmp_path) as here:
         here.cluster.custodians["ch-1"].lease = LeaseTerms(0, 0)
-        job = here.cluster.submit({"main.py": SHORT})
+        job = here.cluster.submit({"main.py": b""})
         end = await here.run(job)
         assert end.outcome == "completed"
         assert end.blamed == ("ch-1",)

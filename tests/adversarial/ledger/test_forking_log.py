@@ -21,7 +21,7 @@ from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.custodian import Committee
 from tests.support.ledger import MemoryLog
 from tests.support.scenes.releases_made import release_count
@@ -34,9 +34,7 @@ def clock() -> Clock:
 
 @pytest.fixture
 def committee(tmp_path: Path, clock: Clock) -> Iterator[Committee]:
-    built = found_committee(tmp_path, clock=clock)
-    built.open_all()
-    built.generate()
+    built = committee_with_key(tmp_path, clock=clock)
     built.owner_request()  # an honest release before, so that everybody has seen something of the log
     yield built
     built.close()
@@ -291,7 +289,7 @@ class OmitsCosignatures:
 
 def test_g3_a_log_that_no_quorum_cosigned_in_time_releases_nothing(committee: Committee, clock: Clock) -> None:
     liar, node = OmitsCosignatures(committee), committee.nodes["ch-1"]
-    stale = liar.log.cosigned()
+    stale = liar.log.cosigned(at=clock.now - 1)  # the custodian would not check again what it has already seen
     clock.now += 601
     assert liar.send(node, unlogged(committee)) is Reason.LEDGER_UNWITNESSED
     liar.log.fill(1)
