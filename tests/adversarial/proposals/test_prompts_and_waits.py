@@ -78,6 +78,7 @@ def test_rekey_with_json_shows_the_fingerprint_that_it_asks_about(scene, theft, 
 
 def test_rekey_with_json_says_since_when_the_roster_has_the_keys(scene, theft, monkeypatch):
     """The card could be from an earlier change, before the folder was copied."""
+    scene.board.post(theft.second.envelope)  # otherwise the command sends it, and waits for the custodians
     follow_profile(theft.profile, [theft.second.envelope])
     assert f'"issued_at": {theft.now}' in rekey_with_json(scene, monkeypatch)
 

@@ -27,6 +27,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("knows_first", [True, False])
 def test_rekey_refuses_the_card_from_before(scene, theft, monkeypatch, knows_first):
+    scene.board.post(theft.second.envelope)  # otherwise the command sends it, and waits for the custodians
     follow_profile(theft.profile, [theft.second.envelope])
     if not knows_first:
         (theft.profile.parent / "rosters" / "1.json").unlink()
