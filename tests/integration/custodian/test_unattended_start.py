@@ -23,7 +23,6 @@ from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.tls.pairs import DAY
 from tests.support import forked
-from tests.support.outside.postgres import postgres
 
 pytestmark = pytest.mark.slow
 
@@ -72,15 +71,14 @@ def test_a_coordinator_names_each_listener_that_it_ignores(tmp_path):
     assert load_config(folder) == before
 
 
-def test_a_coordinator_starts_on_postgresql_and_keeps_its_database(tmp_path):
-    with postgres() as server:
-        url = server.database()
-        done = start(tmp_path / "data", "192.0.2.1:7443", "--database", url)
-        assert done.returncode == 0, done.stderr
-        config = load_config(tmp_path / "data")
-        assert config.database == config.ledger_database == config.ledger_checkpoint == url
-        assert not list((tmp_path / "data").glob("ledger*.db"))
-        refused = start(tmp_path / "data", "192.0.2.1:7443", "--database", url.replace("@", ":hidden@")).stderr
+def test_a_coordinator_starts_on_postgresql_and_keeps_its_database(server, tmp_path):
+    url = server.database()
+    done = start(tmp_path / "data", "192.0.2.1:7443", "--database", url)
+    assert done.returncode == 0, done.stderr
+    config = load_config(tmp_path / "data")
+    assert config.database == config.ledger_database == config.ledger_checkpoint == url
+    assert not list((tmp_path / "data").glob("ledger*.db"))
+    refused = start(tmp_path / "data", "192.0.2.1:7443", "--database", url.replace("@", ":hidden@")).stderr
     assert "another database" in refused
     assert "hidden" not in refused
 

@@ -21,16 +21,15 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.ledger.tiles import EntryBundle, decode_bundle
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.support.bed.ceremonies import with_coordinator
-from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import order
-from tests.support.custodian import THREE, Committee
+from tests.support.keys.four_custodians import four_with_key
 from tests.support.scenes.ceremony_scene import CeremonyScene, refusal
 from tests.support.scenes.coordinator import Running
 
 pytestmark = pytest.mark.slow
 
 POLICY = KeyPolicy(rotate_after_seconds=3600, retain_seconds=600)
+with_policy = pytest.mark.parametrize("scene", [POLICY], ids=["policy"], indirect=True)
 
 
 class Clock:
@@ -46,15 +45,9 @@ def clock() -> Clock:
     return Clock()
 
 
-@pytest.fixture(scope="module")
-def template(tmp_path_factory: pytest.TempPathFactory) -> Committee:
-    """Any three of them can make an epoch, and any two can use it."""
-    return found_committee(tmp_path_factory.mktemp("ceremonies"), (*THREE, ("se-1", "SE")), {"at_least": 2})
-
-
 @pytest.fixture
-async def scene(template: Committee, tmp_path: Path, clock: Clock) -> AsyncIterator[CeremonyScene]:
-    async with with_coordinator(template.copy(tmp_path / "custodians", clock), tmp_path / "coordinator") as opened:
+async def scene(request: pytest.FixtureRequest, tmp_path: Path, clock: Clock) -> AsyncIterator[CeremonyScene]:
+    async with four_with_key(tmp_path, clock=clock, policy=getattr(request, "param", None)) as opened:
         yield opened
 
 
@@ -99,7 +92,6 @@ async def leaves(scene: CeremonyScene) -> list[Ceremony]:
 
 
 async def test_a_key_is_rotated_and_the_old_epoch_still_derives(scene: CeremonyScene) -> None:
-    await scene.generate()
     before = scene.root(1)
     events = await scene.run(await scene.plan(CeremonyKind.ROTATE))
     steps = ["propose", "share", "deliver", "confirm", "activate", "done"]
@@ -114,7 +106,6 @@ async def test_a_key_is_rotated_and_the_old_epoch_still_derives(scene: CeremonyS
 
 
 async def test_only_a_rotation_that_leaves_work_asks_for_maintenance_at_once(scene, monkeypatch):
-    await scene.generate()
     told = []
     monkeypatch.setattr(scene.running.server.ceremonies, "_on_end", told.append)
     await scene.run(await scene.plan(CeremonyKind.ROTATE))
@@ -125,12 +116,11 @@ async def test_only_a_rotation_that_leaves_work_asks_for_maintenance_at_once(sce
 
 async def test_a_ceremonys_leaf_enters_also_while_another_one_keeps_running(scene, monkeypatch):
     monkeypatch.setattr(type(scene.running.server.ceremonies), "running", 1)
-    await scene.generate()
-    assert [leaf.kind for leaf in await leaves(scene)] == ["generate"]
+    await scene.generate("key-2")
+    assert [leaf.kind for leaf in await leaves(scene)] == ["generate", "generate"]
 
 
 async def test_an_absent_custodian_is_stale_and_repaired_when_it_is_back(scene: CeremonyScene) -> None:
-    await scene.generate()
     await scene.down("is-1")
     events = await scene.run(await scene.plan(CeremonyKind.ROTATE))
     assert "is-1" in events[-1].note
@@ -146,7 +136,6 @@ async def test_an_absent_custodian_is_stale_and_repaired_when_it_is_back(scene: 
 
 
 async def test_a_custodian_that_missed_only_the_end_needs_no_repair(scene: CeremonyScene) -> None:
-    await scene.generate()
     with scene.wire.drop("Ceremonies/Activate", at="no-1"):
         events = await scene.run(await scene.plan(CeremonyKind.ROTATE))
         assert "no-1" in events[-1].note
@@ -160,7 +149,6 @@ async def test_a_custodian_that_missed_only_the_end_needs_no_repair(scene: Cerem
 async def test_a_custodian_that_was_rebuilt_and_not_heard_is_stale_no_more_once_it_says_what_it_holds(
     scene: CeremonyScene,
 ) -> None:
-    await scene.generate()
     await scene.down("is-1")
     await scene.run(await scene.plan(CeremonyKind.ROTATE))
     await bring_back(scene, "is-1")
@@ -182,7 +170,6 @@ async def test_a_custodian_that_was_rebuilt_and_not_heard_is_stale_no_more_once_
 
 
 async def test_too_many_absent_stop_a_rotation_which_leaves_the_epoch_as_it_was(scene: CeremonyScene) -> None:
-    await scene.generate()
     before = scene.root(1)
     await scene.down("is-1")
     await scene.down("no-1")
@@ -197,8 +184,8 @@ async def test_too_many_absent_stop_a_rotation_which_leaves_the_epoch_as_it_was(
     assert (await leaves(scene))[-1].certificate_sha256 == NOTHING
 
 
+@with_policy
 async def test_the_policy_rotates_and_retires_without_anybody(scene: CeremonyScene, clock: Clock) -> None:
-    await scene.generate(policy=POLICY)
     await scene.running.server.tending.look()
     assert len(await scene.epochs()) == 1
     clock.offset += POLICY.rotate_after_seconds + 1
@@ -215,12 +202,12 @@ async def test_the_policy_rotates_and_retires_without_anybody(scene: CeremonySce
     assert kinds == ["generate", "rotate", "destroy"]
 
 
+@with_policy
 async def test_a_scheduled_ceremony_that_waits_for_an_admin_holds_up_no_other_work(
     scene: CeremonyScene, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A hostile custodian can say so for a week. Repairs and the return of restored custodians share this loop."""
     monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.maintenance._FIRST_PAUSE", 0.0)
-    await scene.generate(policy=POLICY)
     await scene.run(await scene.plan(CeremonyKind.ROTATE))
     monkeypatch.setattr(scene.committee.nodes["ch-1"].ceremonies.approvals, "automatic", lambda kind: kind != "rotate")
     clock.offset += POLICY.rotate_after_seconds + POLICY.retain_seconds
@@ -243,8 +230,8 @@ async def test_a_custodian_that_does_not_approve_its_own_repair_holds_up_no_othe
     monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.maintenance._FIRST_PAUSE", 0.0)
     if not has_room:
         monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.maintenance._MAX_WAITING", 1)
+    await scene.generate("key-2")
     for key_id, name in (("key-1", "is-1"), ("key-2", "no-1")):
-        await scene.generate(key_id)
         await scene.down(name)
         await scene.run(await scene.plan(CeremonyKind.ROTATE, key_id))
         await bring_back(scene, name)
@@ -264,7 +251,6 @@ async def test_a_restarted_coordinator_starts_no_second_repair(
         await server.ceremonies.resume()
         await server.tending.look()
 
-    await scene.generate()
     await scene.down("is-1")
     await scene.run(await scene.plan(CeremonyKind.ROTATE))
     await bring_back(scene, "is-1")
@@ -280,8 +266,8 @@ async def test_a_restarted_coordinator_starts_no_second_repair(
     assert [each.step for each in await ceremonies.records() if each.kind == CeremonyKind.REPAIR] == ["done"]
 
 
+@with_policy
 async def test_a_retired_epoch_stays_while_a_job_runs_on_it(scene: CeremonyScene, clock: Clock) -> None:
-    await scene.generate(policy=POLICY)
     manifest = scene.committee.manifest("key-1", not_after=int(clock()) + 10**6)
     alice = scene.running.caller("owner", "alice")
     job = await alice.jobs.Submit(pb.SubmitRequest(manifest=sign_manifest(manifest, scene.committee.owner.identity)))
@@ -295,7 +281,6 @@ async def test_a_retired_epoch_stays_while_a_job_runs_on_it(scene: CeremonyScene
 
 
 async def test_destruction_waits_for_every_operator_and_says_for_whom(scene: CeremonyScene) -> None:
-    await scene.generate()
     plan = await scene.plan(CeremonyKind.DESTROY)
     running = asyncio.ensure_future(scene.run(plan))
     nodes = scene.committee.nodes.values()
@@ -317,7 +302,6 @@ async def test_destruction_waits_for_every_operator_and_says_for_whom(scene: Cer
 
 
 async def test_a_rejection_ends_the_waiting_of_all(scene: CeremonyScene) -> None:
-    await scene.generate()
     running = asyncio.ensure_future(scene.run(await scene.plan(CeremonyKind.DESTROY)))
     nodes = scene.committee.nodes
     await until(lambda: all(node.ceremonies.approvals.pending() for node in nodes.values()))
@@ -331,7 +315,6 @@ async def test_a_rejection_ends_the_waiting_of_all(scene: CeremonyScene) -> None
 
 
 async def test_an_operator_cancels_what_waits(scene: CeremonyScene) -> None:
-    await scene.generate()
     plan = await scene.plan(CeremonyKind.DESTROY)
     running = asyncio.ensure_future(scene.run(plan))
     await until(lambda: all(node.ceremonies.approvals.pending() for node in scene.committee.nodes.values()))
@@ -348,8 +331,8 @@ async def test_an_operator_cancels_what_waits(scene: CeremonyScene) -> None:
     assert scene.root(1)
 
 
+@with_policy
 async def test_another_coordinator_learns_of_keys_and_goes_on_with_them(scene: CeremonyScene) -> None:
-    await scene.generate(policy=POLICY)
     await scene.run(await scene.plan(CeremonyKind.ROTATE))
     await scene.another_coordinator()
     await scene.running.server.fanout.probe_all()
@@ -368,7 +351,6 @@ async def test_another_coordinator_finishes_what_the_first_began(
 
     One custodian is absent from the ceremony.
     """
-    await scene.generate()
     await scene.down("is-1")
     plan = await scene.plan(CeremonyKind.ROTATE)
     ask = CeremonyDriver.ask

@@ -17,10 +17,8 @@ from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from tests.support.bed.ceremonies import with_coordinator
-from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make
-from tests.support.custodian import THREE
+from tests.support.keys.four_custodians import four_with_key
 from tests.support.scenes.ceremony_scene import CeremonyScene
 
 pytestmark = pytest.mark.slow
@@ -37,9 +35,7 @@ async def scene(tmp_path, monkeypatch) -> AsyncIterator[CeremonyScene]:
 
     monkeypatch.setattr(Tending, "forever", never)
     monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", 0)
-    committee = found_committee(tmp_path / "custodians", (*THREE, ("se-1", "SE")), {"at_least": 2})
-    async with with_coordinator(committee, tmp_path / "coordinator") as opened:
-        await opened.generate()
+    async with four_with_key(tmp_path) as opened:
         monkeypatch.setattr(
             "keyquorum_coordinator.admin.ceremonies.make.distant",
             lambda links, names: links[FAR] if FAR in names else None,

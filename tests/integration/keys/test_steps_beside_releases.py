@@ -30,7 +30,7 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.tls import connections as tls
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key, found_committee
 from tests.support.ceremonies import Make, Rebuild, leave_behind
 from tests.support.custodian import Committee
 from tests.support.scenes.transitions import vouch
@@ -106,9 +106,7 @@ class Served:
 
 @pytest.fixture
 async def served(tmp_path: Path) -> AsyncIterator[Served]:
-    committee = found_committee(tmp_path / "committee")
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(tmp_path / "committee")
     found = Served(committee, ME, Held())
     await found.start()
     yield found

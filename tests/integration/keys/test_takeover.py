@@ -15,15 +15,14 @@ from tests.support.bed.ceremonies import ceremony_engine
 from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Destroy
 from tests.support.direct import DirectFanout, end_of
-from tests.support.outside.postgres import postgres
 from tests.support.scenes.ceremony_kinds import ApprovingLink
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def database():
-    with postgres() as server, closing(Database(make_engine(server.database()))) as opened:
+def database(server):
+    with closing(Database(make_engine(server.database()))) as opened:
         migrations.upgrade(opened.engine)
         yield opened
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.errors import KeyquorumError
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.custodian import (
     PASSPHRASE,
     Committee,
@@ -29,8 +29,7 @@ ME = "ch-1"
 @pytest.fixture
 def alarmed(tmp_path: Path) -> Iterator[Committee]:
     """A committee one custodian of which holds proof of a fork."""
-    committee = found_committee(tmp_path, metrics=True)
-    committee.generate()
+    committee = committee_with_key(tmp_path, metrics=True)
     committee.owner_request()
     witness = committee.nodes[ME].witness
     with pytest.raises(KeyquorumError):

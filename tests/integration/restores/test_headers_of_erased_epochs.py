@@ -21,14 +21,14 @@ from tests.support.restores.data import _destroy, backed_up, opened, pushed, res
 from tests.support.rights.stored_data import announce
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["running_cluster", "scene"]
+__all__ = ["pushed", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("cause", ["receipt", "restore"])
-async def test_a_header_of_an_erased_epoch_replaces_no_good_one(scene, tmp_path, monkeypatch, cause):
-    await pushed(scene, tmp_path)
+async def test_a_header_of_an_erased_epoch_replaces_no_good_one(pushed, tmp_path, monkeypatch, cause):
+    scene = pushed.scene
     async with connect(scene) as alice:
         await alice.rewrap(tmp_path / "d.kqs")  # the stored copy keeps epoch 2
     await rotate(scene)

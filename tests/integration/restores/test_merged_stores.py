@@ -14,7 +14,7 @@ from keyquorum_coordinator.storage.index.generations import GENERATION, generati
 from keyquorum_coordinator.storage.index.tables import PositionRow
 from keyquorum_core.errors import StateError
 from keyquorum_runtime.blocks.records import RecordName, generation_at
-from tests.support.bed.cluster import connect, running_cluster, scene
+from tests.support.bed.cluster import cluster_after, connect
 from tests.support.custodian import PASSPHRASE
 from tests.support.keys.held_requests import rotate
 from tests.support.restores.data import _destroy, opened
@@ -22,7 +22,7 @@ from tests.support.restores.tables import database_of, records, renumber, start_
 from tests.support.rights.services import TERMS, folder
 from tests.support.rights.stored_data import seal
 
-__all__ = ["folder", "running_cluster", "scene"]
+__all__ = ["folder"]
 pytestmark = pytest.mark.slow
 
 
@@ -85,9 +85,14 @@ def _name(file):
     return RecordName.of(_path(file))
 
 
+@pytest.fixture
+async def scene(tmp_path, monkeypatch):
+    async with cluster_after(rotate, tmp_path, monkeypatch) as rotated:
+        yield rotated
+
+
 @pytest.fixture(params=["ordered", "reversed"])
-async def timelines(request, scene, tmp_path):
-    await rotate(scene)
+def timelines(request, scene, tmp_path):
     return Timelines(scene, tmp_path, request.param == "reversed")
 
 
@@ -208,7 +213,6 @@ async def test_services_of_both_timelines_return_and_ended_ones_stay_ended(scene
 
 async def test_a_generation_outlasts_a_restart_and_outranks_the_lost_records(scene, tmp_path):
     timelines = Timelines(scene, tmp_path, is_reversed=False)
-    await rotate(scene)
     await timelines.back_up()
     await push(scene, tmp_path)
     lost = _name(records(scene.running, "data-set")[-1])

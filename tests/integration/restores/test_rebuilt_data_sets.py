@@ -75,7 +75,8 @@ async def test_no_list_changes(scene, folder, tmp_path, database):
     assert await lost(scene.running) == ""
 
 
-async def test_a_rewrap_after_the_backup_outlasts_the_earlier_epoch(scene, moved, tmp_path):
+async def test_a_rewrap_after_the_backup_outlasts_the_earlier_epoch(moved, tmp_path):
+    scene = moved.scene
     await settle(scene)
     assert len(records(scene.running, "data-set")) == 1  # stolen seeds could open the earlier header
     await _destroy(scene, 2)
@@ -83,7 +84,8 @@ async def test_a_rewrap_after_the_backup_outlasts_the_earlier_epoch(scene, moved
     assert await opened(connect(scene), tmp_path) == "x"
 
 
-async def test_a_removal_after_the_backup_stays(scene, moved):
+async def test_a_removal_after_the_backup_stays(moved):
+    scene = moved.scene
     async with connect(scene) as alice:
         await alice.data_remove("d")
     await restore(scene, moved)
@@ -92,7 +94,8 @@ async def test_a_removal_after_the_backup_stays(scene, moved):
     assert await lost(scene.running) == ""
 
 
-async def test_a_strangers_header_and_an_earlier_one_replace_no_good_one(scene, moved, tmp_path):
+async def test_a_strangers_header_and_an_earlier_one_replace_no_good_one(moved, tmp_path):
+    scene = moved.scene
     await settle(scene)
     (true,) = records(scene.running, "data-set")
     earlier = read_sealed(tmp_path / "d.kqs")
@@ -123,7 +126,8 @@ async def test_a_data_set_that_only_the_ledger_knows_is_named_until_it_is_pushed
     assert await lost(scene.running) == ""
 
 
-async def test_a_rewrap_that_the_store_lacks_is_not_reported(scene, moved, monkeypatch):
+async def test_a_rewrap_that_the_store_lacks_is_not_reported(moved, monkeypatch):
+    scene = moved.scene
     await rotate(scene)
     monkeypatch.setattr(Objects, "put", Mock(side_effect=OSError("No space left on device")))
     async with connect(scene) as alice:
@@ -134,7 +138,8 @@ async def test_a_rewrap_that_the_store_lacks_is_not_reported(scene, moved, monke
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("entry", ["earlier", "none"])
-async def test_the_copy_of_a_header_from_release_3_is_entered(scene, moved, tmp_path, entry):
+async def test_the_copy_of_a_header_from_release_3_is_entered(moved, tmp_path, entry):
+    scene = moved.scene
     server, store = scene.running.server, Path(scene.running.config.store_place)
     header = await server.database.read(partial(catalogue.header_of, moved.digest))
     earlier = update(DataSetRow).values(header=read_sealed(tmp_path / "d.kqs").encoded, epoch=2)
@@ -151,7 +156,8 @@ async def test_the_copy_of_a_header_from_release_3_is_entered(scene, moved, tmp_
     assert not scene.running.server.objects.paths("headers")
 
 
-async def test_a_tls_key_gets_no_url_to_overwrite_a_whole_data_set(scene, moved, monkeypatch):
+async def test_a_tls_key_gets_no_url_to_overwrite_a_whole_data_set(moved, monkeypatch):
+    scene = moved.scene
     monkeypatch.setattr(Objects, "signed_url", lambda _, path, write: path)
     await scene.running.server.database.write(partial(catalogue.mark, moved.digest, False))
     async with connect(scene) as thief:

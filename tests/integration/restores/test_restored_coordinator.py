@@ -37,37 +37,25 @@ from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.support.bed.committee import found_committee
-from tests.support.bed.founding import found_ledger
 from tests.support.custodian import new_roster
-from tests.support.outside.postgres import Postgres
-from tests.support.restores.ledger import Scene, eventually, make_folder_with
+from tests.support.restores.ledger import Scene, eventually, founded_scene
 from tests.support.scenes.changes import owners_change
 from tests.support.scenes.coordinator import make_folder, refusal, write_roster
 from tests.support.scenes.ledger_log import all_leaves, leaf
 
 pytestmark = pytest.mark.slow
+on_both_databases = pytest.mark.parametrize("scene", ["sqlite", "postgresql"], indirect=True)
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture
 async def scene(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Scene]:
-    committee = found_committee(tmp_path / "custodians")
-    committee.leave_ledger_to_coordinator()
-    found: Postgres | None = None
-    changes = {}
-    if request.param == "postgresql":
-        found = request.getfixturevalue("server")
-        changes = {"ledger_database": found.database()}
-        changes["ledger_checkpoint"] = changes["ledger_database"]
-    made = Scene(committee, make_folder_with(tmp_path / "coordinator", committee, changes), found)
-    await made.start_custodians()
-    async with made.coordinator() as running:
-        await found_ledger(running)
-        await made.add(running, 3)
-    yield made
-    await made.stop_custodians()
+    server = request.getfixturevalue("server") if getattr(request, "param", "") == "postgresql" else None
+    async with founded_scene(tmp_path, server) as copy:
+        yield copy
 
 
 @pytest.mark.sampled(1)
+@on_both_databases
 async def test_lost_leaves_come_back_from_custodians(scene: Scene) -> None:
     for lost in (1, 5, 500):
         backup = scene.dump()
@@ -84,7 +72,6 @@ async def test_lost_leaves_come_back_from_custodians(scene: Scene) -> None:
         assert len(set(after)) == len(after), "no leaf is written twice"
 
 
-@pytest.mark.sampled(1)
 async def test_custodians_keep_the_leaves_that_come_with_checkpoints(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -101,6 +88,7 @@ async def test_custodians_keep_the_leaves_that_come_with_checkpoints(
 
 
 @pytest.mark.sampled(1)
+@on_both_databases
 async def test_without_copies_it_writes_nothing_until_an_auditor_has_one(scene: Scene, tmp_path: Path) -> None:
     backup = scene.dump()
     async with scene.coordinator() as running:
@@ -139,6 +127,7 @@ async def test_without_copies_it_writes_nothing_until_an_auditor_has_one(scene: 
 
 
 @pytest.mark.sampled(1)
+@on_both_databases
 async def test_a_backup_from_before_a_wrong_stored_leaf_gets_the_signed_one_from_custodians(scene: Scene) -> None:
     backup = scene.dump()
     async with scene.coordinator() as running:
@@ -152,6 +141,7 @@ async def test_a_backup_from_before_a_wrong_stored_leaf_gets_the_signed_one_from
 
 
 @pytest.mark.sampled(1)
+@on_both_databases
 async def test_a_stopped_coordinator_no_longer_uses_its_stores(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """A connection that stays open prevents a copy of the database, or keeps data out of it."""
     began, ended = threading.Event(), threading.Event()
@@ -170,6 +160,7 @@ async def test_a_stopped_coordinator_no_longer_uses_its_stores(scene: Scene, mon
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("damage", ["lost leaves", "another leaf than the signed one"])
+@on_both_databases
 async def test_a_continuation_releases_keys_again(scene: Scene, damage: str) -> None:
     backup = scene.dump()
     async with scene.coordinator() as running:
@@ -203,6 +194,7 @@ async def test_a_continuation_releases_keys_again(scene: Scene, damage: str) -> 
 
 
 @pytest.mark.sampled(1)
+@on_both_databases
 async def test_a_log_that_lacks_nothing_is_not_continued(scene: Scene) -> None:
     jobs = Database(make_engine(scene.config.database_url))
     with pytest.raises(StateError, match="lost no entries"):
@@ -239,7 +231,6 @@ def filled(signed: SignedCheckpoint, name: str) -> bytes:
     return bare(signed).with_signatures(*lines).encode()
 
 
-@pytest.mark.sampled(1)
 async def test_custodians_answer_after_a_coordinator_has_sent_a_full_note(scene: Scene) -> None:
     async with scene.coordinator() as running:
         await scene.add(running, 3)
@@ -252,7 +243,6 @@ async def test_custodians_answer_after_a_coordinator_has_sent_a_full_note(scene:
         await scene.release(running)
 
 
-@pytest.mark.sampled(1)
 async def test_one_custodian_cannot_stop_a_restore_with_a_full_note(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -340,7 +330,6 @@ async def test_one_custodian_cannot_hold_up_the_lost_leaves(
     behind.close()
 
 
-@pytest.mark.sampled(1)
 async def test_without_custodians_it_is_reached_but_writes_nothing(scene: Scene) -> None:
     await scene.stop_custodians()
     async with scene.coordinator("asking") as running:
@@ -359,7 +348,6 @@ def test_a_log_opens_read_only_while_it_is_unconfirmed(tmp_path: Path) -> None:
     log.close()
 
 
-@pytest.mark.sampled(1)
 async def test_the_changes_of_lost_leaves_come_back_without_a_request(scene: Scene) -> None:
     owner, backup = scene.committee.owner, scene.dump()
     team = Delegations(owner=owner.name, identity=owner.identity.public)

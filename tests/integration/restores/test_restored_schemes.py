@@ -23,7 +23,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.operator.backup_files import RECIPIENT_PURPOSE
 from keyquorum_custodian.trust.owners import load_operators
 from keyquorum_runtime.disk import atomic
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.ceremonies import derived
 from tests.support.custodian import PASSPHRASE, Committee, custodian_command
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
@@ -36,8 +36,7 @@ ME = "ch-1"
 
 @pytest.fixture
 def committee(tmp_path: Path) -> Iterator[Committee]:
-    built = found_committee(tmp_path / "all")
-    built.generate()
+    built = committee_with_key(tmp_path / "all")
     yield built
     built.close()
 

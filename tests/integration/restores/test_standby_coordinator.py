@@ -12,10 +12,8 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.listeners.ports import choose_port
-from tests.support.bed.committee import found_committee
-from tests.support.bed.founding import found_ledger
-from tests.support.restores.ledger import Scene, eventually
-from tests.support.scenes.coordinator import make_folder, refusal
+from tests.support.restores.ledger import Scene, eventually, founded_scene
+from tests.support.scenes.coordinator import refusal
 
 pytestmark = pytest.mark.slow
 
@@ -24,15 +22,10 @@ PASSPHRASE = "correct horse"
 
 @pytest.fixture
 async def original(tmp_path):
-    committee = found_committee(tmp_path / "custodians")
-    committee.leave_ledger_to_coordinator()
-    scene = Scene(committee, make_folder(tmp_path / "original", committee), None)
-    await scene.start_custodians()
-    async with scene.coordinator() as running:
-        await found_ledger(running)
-        await scene.release(running)
-    yield scene
-    await scene.stop_custodians()
+    async with founded_scene(tmp_path) as scene:
+        async with scene.coordinator() as running:
+            await scene.release(running)
+        yield scene
 
 
 @pytest.fixture
@@ -44,7 +37,9 @@ def copy(original, tmp_path):
         restore_backup(source, PASSPHRASE, folder, Places(str(original.config.directory)), anyway=False)
     settings = folder / CONFIG_NAME
     settings.write_text(settings.read_text().replace(original.config.listen, f"127.0.0.1:{choose_port()}"))
-    return Scene(original.committee, load_config(folder), None)
+    restored = Scene(original.committee, load_config(folder), None)
+    restored.appended = original.appended
+    return restored
 
 
 def stored_files(scene):

@@ -9,7 +9,7 @@ import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from tests.support.bed.clock import Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.custodian import PASSPHRASE, THREE, Committee, custodian_command
 from tests.support.outside.softhsm import MODULE, PIN, SoftToken, a_token
 
@@ -36,8 +36,7 @@ def committee(
     tmp_path: Path, token: SoftToken, clock: Clock, custodians: tuple[tuple[str, str], ...]
 ) -> Iterator[Committee]:
     """Epoch 1 was made before; then ``ME`` moved its seeds into the token, by the command."""
-    built = found_committee(tmp_path, custodians, {"at_least": 2}, clock=clock)
-    built.generate(policy=KeyPolicy(retain_seconds=600))
+    built = committee_with_key(tmp_path, custodians, {"at_least": 2}, clock=clock, policy=KeyPolicy(retain_seconds=600))
     built.close()
     folder = built.directory(ME)
     config = (folder / "custodian.toml").read_text().replace('pkcs11_module = ""', f'pkcs11_module = "{MODULE}"')

@@ -5,7 +5,9 @@ A test can put PgBouncer between it and a coordinator, or a network that breaks 
 
 from __future__ import annotations
 
+import atexit
 import contextlib
+import functools
 import os
 import pwd
 import shutil
@@ -51,6 +53,22 @@ def _unprivileged(folder: Path) -> list[str]:
             # With ``user=``, subprocess runs gRPC's fork handlers, and these sometimes crash the child.
             return ["setpriv", f"--reuid={entry.pw_uid}", f"--regid={entry.pw_gid}", "--clear-groups"]
     pytest.skip("PostgreSQL does not run as root, and there is no user postgres or nobody")
+
+
+@functools.cache
+def _initialised() -> Path:
+    folder = Path(tempfile.mkdtemp(prefix="kq-initdb-"))
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    options = ("-D", "data", "-U", "keyquorum", "-A", "trust", "--no-sync", "-E", "UTF8")
+    command = [*_unprivileged(folder), _programs() / "initdb", *options]
+    made = subprocess.run(command, cwd=folder, stdin=subprocess.DEVNULL, capture_output=True, check=False, timeout=120)
+    assert made.returncode == 0, made
+    return folder / "data"
+
+
+def _copy_initialised(data: Path) -> None:
+    """Create a new server's data folder, much faster than ``initdb`` does. Unlike shutil, cp keeps the owner."""
+    subprocess.run(["/bin/cp", "-a", _initialised(), data], check=True, timeout=120)
 
 
 class Postgres:
@@ -198,11 +216,7 @@ def postgres(address: str = "") -> Iterator[Postgres]:
     try:
         data, as_user = folder / "data", _unprivileged(folder)
         options: dict[str, object] = {"cwd": folder, "stdin": subprocess.DEVNULL}
-        made = subprocess.run(
-            [*as_user, programs / "initdb", "-D", data, "-U", "keyquorum", "-A", "trust", "--no-sync", "-E", "UTF8"],
-            capture_output=True, check=False, timeout=120, **options,
-        )  # type: ignore[call-overload]  # fmt: skip
-        assert made.returncode == 0, made
+        _copy_initialised(data)
         if address:
             with (data / "pg_hba.conf").open("a") as rules:
                 rules.write("host all all all scram-sha-256\n")
@@ -232,7 +246,7 @@ class Pair:
         self.primary, self.standby = Postgres(choose_port()), Postgres(choose_port())
 
     def create(self) -> None:
-        self._run("initdb", "-D", self._data(self.primary), "-U", "keyquorum", "-A", "trust", "--no-sync", "-E", "UTF8")
+        _copy_initialised(self._data(self.primary))
         self._start(self.primary)
         source = ("-h", "127.0.0.1", "-p", str(self.primary.port), "-U", "keyquorum")
         self._run("pg_basebackup", *source, "-D", self._data(self.standby), "-c", "fast", "--no-sync")

@@ -10,13 +10,14 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.admin.revocations.lists import successor
+from keyquorum.data.sealed.file import read_sealed
 from keyquorum_coordinator.data import catalogue
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.revocations import Revocation
 from keyquorum_custodian.server.calls import ledger_copies
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.support.bed.cluster import connect
+from tests.support.bed.cluster import cluster_after, connect
 from tests.support.ceremonies import approve, order
 from tests.support.keys.held_requests import rotate
 from tests.support.rights.stored_data import seal
@@ -35,16 +36,38 @@ async def next_list(scene, client, subject, *, lift=False):
     return successor(held.document, "demo", entry, now=now, expires_at=now + 9999, **how)[1]
 
 
-@pytest.fixture
-async def moved(scene, tmp_path):
-    """The data set ``d`` has epoch 2 in the backup, and 3 now."""
+async def _push_between_rotations(scene):
+    folder = scene.folder.parent
     await rotate(scene)
-    async with connect(scene) as client:
-        digest = (await client.data_push(seal(scene, await client.key_export("key-1"), tmp_path))).digest
-        restore = backed_up(scene)
-        await rotate(scene)
-        await client.data_rewrap("d")
-    return SimpleNamespace(restore=restore, digest=digest)
+    async with connect(scene) as alice:
+        await alice.data_push(seal(scene, await alice.key_export("key-1"), folder))
+    (folder / "backup.db").write_bytes(scene.backup())
+    await rotate(scene)
+
+
+async def _push_and_rewrap(scene):
+    await _push_between_rotations(scene)
+    async with connect(scene) as alice:
+        await alice.data_rewrap("d")
+
+
+def _with_backup(scene, folder):
+    restore = partial(scene.restore, (folder / "backup.db").read_bytes())
+    return SimpleNamespace(scene=scene, restore=restore, digest=read_sealed(folder / "d.kqs").digest)
+
+
+@pytest.fixture
+async def pushed(tmp_path, monkeypatch):
+    """In ``pushed.scene``, the data set ``d`` has epoch 2, also in the backup. The newest epoch is 3."""
+    async with cluster_after(_push_between_rotations, tmp_path, monkeypatch) as scene:
+        yield _with_backup(scene, tmp_path)
+
+
+@pytest.fixture
+async def moved(tmp_path, monkeypatch):
+    """In ``moved.scene``, the data set ``d`` has epoch 2 in the backup, and 3 now."""
+    async with cluster_after(_push_and_rewrap, tmp_path, monkeypatch) as scene:
+        yield _with_backup(scene, tmp_path)
 
 
 async def stored_epoch(scene, moved):
@@ -58,16 +81,6 @@ async def restore(scene, moved):
     for name in scene.committee.ids:
         await scene.probe(name)
     await scene.running.server.tending._learning.learn()
-
-
-async def pushed(scene, folder):
-    """The data set ``d`` has epoch 2, also in the backup. The newest epoch is 3."""
-    await rotate(scene)
-    async with connect(scene) as alice:
-        digest = (await alice.data_push(seal(scene, await alice.key_export("key-1"), folder))).digest
-    backup = SimpleNamespace(restore=backed_up(scene), digest=digest)
-    await rotate(scene)
-    return backup
 
 
 async def opened(connecting, folder):

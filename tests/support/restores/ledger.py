@@ -22,12 +22,17 @@ from keyquorum_core.job.manifest import job_id, payload, sign_manifest
 from keyquorum_custodian.ledger.copies import FILE
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.support.bed.committee import found_committee
+from tests.support.bed.founding import found_ledger
 from tests.support.custodian import Committee
 from tests.support.outside.postgres import Postgres
+from tests.support.samples.snapshots import snapshot
 from tests.support.scenes.coordinator import Running, make_folder
 from tests.support.scenes.ledger_log import leaf
 
-DATABASES = ("database", "ledger_database", "ledger_checkpoint")
+_OF_LEDGER = ("ledger_database", "ledger_checkpoint")
+DATABASES = ("database", *_OF_LEDGER)
+_FIRST_LEAVES = 3
 
 
 class Scene:
@@ -121,6 +126,39 @@ class Scene:
         await alice.jobs.Submit(pb.SubmitRequest(manifest=envelope))
         events = await alice.open(job_id(payload(manifest)))
         assert sum(event.answer.HasField("share") for event in events) == len(self.committee.ids), events
+
+
+async def _found(folder: Path, server: Postgres | None) -> Committee:
+    committee = found_committee(folder / "custodians")
+    committee.leave_ledger_to_coordinator()
+    places = dict.fromkeys(_OF_LEDGER, server.database()) if server else {}
+    scene = Scene(committee, make_folder_with(folder / "coordinator", committee, places), server)
+    await scene.start_custodians()
+    try:
+        async with scene.coordinator() as running:
+            await found_ledger(running)
+            await scene.add(running, _FIRST_LEAVES)
+    finally:
+        await scene.stop_custodians()
+    return committee
+
+
+@asynccontextmanager
+async def founded_scene(folder: Path, server: Postgres | None = None) -> AsyncIterator[Scene]:
+    """A copy of a cluster with ``key-1``, in which only the custodians run. Its ledger is in SQLite or ``server``."""
+    saved = snapshot(_found, server)
+    if not saved.is_built:
+        saved.value = await _found(saved.folder, server)
+    saved.copy_to(folder)
+    scene = Scene(saved.value.at(folder / "custodians"), load_config(folder / "coordinator"), server)
+    scene.appended = _FIRST_LEAVES
+    if server:
+        scene.restore(dict.fromkeys(_OF_LEDGER, server.copy(scene.config.ledger_database)))
+    await scene.start_custodians()
+    try:
+        yield scene
+    finally:
+        await scene.stop_custodians()
 
 
 def last_copy(file: Path) -> int:

@@ -15,7 +15,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import sign_bulletin
 from tests.support.bed.clock import Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key, found_committee
 from tests.support.custodian import Committee
 from tests.support.scenes.gate import evidence_refused, signed
 from tests.support.vendor import (
@@ -46,9 +46,7 @@ def put(committee: Committee, kind: str, body: dict[str, Any], version: int) -> 
 @pytest.fixture
 def own(tmp_path: Path) -> Iterator[Committee]:
     """A committee whose documents one test may replace."""
-    committee = found_committee(tmp_path, clock=Clock())
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(tmp_path, clock=Clock())
     yield committee
     committee.close()
 
@@ -120,9 +118,7 @@ def test_a_kept_appraisal_survives_a_restart_until_its_hardware_is_dropped(
     tmp_path: Path, worker: tuple[RecipientKey, Identity]
 ) -> None:
     clock = Clock()
-    committee = found_committee(tmp_path, clock=clock)
-    committee.open_all()
-    committee.generate()
+    committee = committee_with_key(tmp_path, clock=clock)
     evidence = committee.evidence(*worker)
     committee.nodes["ch-1"].gate.release(committee.worker_request(evidence))
     committee.nodes["ch-1"].flush()

@@ -23,7 +23,7 @@ from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.release.quarantine import Quarantine, worker_subject
 from tests.support.bed.clock import START, Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key
 from tests.support.custodian import Committee
 from tests.support.vendor import (
     CREATED_AT,
@@ -54,9 +54,9 @@ def clock() -> Clock:
 
 @pytest.fixture
 def committee(tmp_path: Path, clock: Clock) -> Iterator[Committee]:
-    built = found_committee(tmp_path, clock=clock, inventory=MACHINES)
-    built.open_all()
-    built.generate(policy=KeyPolicy(lease_seconds=LEASE, reattest_seconds=REATTEST))
+    built = committee_with_key(
+        tmp_path, clock=clock, inventory=MACHINES, policy=KeyPolicy(lease_seconds=LEASE, reattest_seconds=REATTEST)
+    )
     yield built
     built.close()
 
@@ -376,9 +376,13 @@ def test_a_custodian_says_what_its_gate_would_say_after_its_documents_end(holder
 
 
 def test_only_a_renewal_that_is_due_is_free_of_the_quota(tmp_path: Path, clock: Clock) -> None:
-    committee = found_committee(tmp_path, clock=clock, inventory=MACHINES, quota=2)
-    committee.open_all()
-    committee.generate(policy=KeyPolicy(lease_seconds=LEASE, reattest_seconds=REATTEST))
+    committee = committee_with_key(
+        tmp_path,
+        clock=clock,
+        inventory=MACHINES,
+        quota=2,
+        policy=KeyPolicy(lease_seconds=LEASE, reattest_seconds=REATTEST),
+    )
     first, second = Holder(committee), Holder(committee)
 
     def outcome(request: ReleaseRequest) -> Reason | None:
@@ -405,9 +409,9 @@ def test_only_a_renewal_that_is_due_is_free_of_the_quota(tmp_path: Path, clock: 
 
 
 def test_evidence_that_was_saved_up_gives_no_series_of_free_renewals(tmp_path: Path, clock: Clock) -> None:
-    committee = found_committee(tmp_path, clock=clock, inventory=MACHINES, quota=1)
-    committee.open_all()
-    committee.generate(policy=KeyPolicy(lease_seconds=1800, reattest_seconds=600))
+    committee = committee_with_key(
+        tmp_path, clock=clock, inventory=MACHINES, quota=1, policy=KeyPolicy(lease_seconds=1800, reattest_seconds=600)
+    )
     holder, saved = Holder(committee), []
 
     def is_released(evidence: bytes) -> bool:

@@ -24,7 +24,7 @@ from keyquorum_core.revocations import REVOCATIONS, TARGETS, Revocations
 from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import START, Clock
-from tests.support.bed.committee import found_committee
+from tests.support.bed.committee import committee_with_key, found_committee
 from tests.support.custodian import Committee
 from tests.support.vendor import MEASUREMENT, bulletin, development_chip
 
@@ -87,9 +87,7 @@ def clock() -> Clock:
 
 @pytest.fixture
 def committee(tmp_path: Path, clock: Clock) -> Iterator[Committee]:
-    built = found_committee(tmp_path, clock=clock)
-    built.open_all()
-    built.generate()
+    built = committee_with_key(tmp_path, clock=clock)
     yield built
     built.close()
 

@@ -28,7 +28,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.renewal import newest_roster, prepare
 from keyquorum_custodian.server.sealed_node import open_sealed
 from keyquorum_custodian.tls_files import certificates
-from tests.support.bed.committee import commit_roster, found_committee
+from tests.support.bed.committee import commit_roster, committee_with_key, found_committee
 from tests.support.ceremonies import Make, derived, refused
 from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
@@ -43,9 +43,7 @@ FILES = (ADMIN_CERTIFICATE, ADMIN_KEY, CARD, TLS_CERTIFICATE, TLS_KEY)
 
 @pytest.fixture
 def committee(tmp_path: Path) -> Iterator[Committee]:
-    made = found_committee(tmp_path)
-    made.open_all()
-    made.generate()
+    made = committee_with_key(tmp_path)
     yield made
     made.close()
 
