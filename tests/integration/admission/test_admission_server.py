@@ -93,6 +93,13 @@ def webhook(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Webhook]:
     assert "Traceback" not in (running.folder / "log").read_text()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def idle(webhook):
+    """A connection that stays unused while the other tests run, and since when."""
+    with webhook.trusting() as client:
+        yield client.get("/healthz").extensions["network_stream"], time.monotonic()
+
+
 @pytest.mark.parametrize("path", sorted(VECTORS.glob("*.json")), ids=lambda path: path.stem)
 def test_a_review_as_an_api_server_sends_it(path: Path, webhook: Webhook) -> None:
     vector = json.loads(path.read_text())
@@ -198,12 +205,6 @@ def test_many_at_once_get_each_its_own_answer(webhook: Webhook) -> None:
         assert list(pool.map(ask, range(100))) == [f"n-{number}" for number in range(100)]
 
 
-def test_an_idle_connection_stays_open(webhook):
-    stream = webhook.client.get("/healthz").extensions["network_stream"]
-    time.sleep(6)  # Uvicorn's default is five seconds
-    assert not stream.get_extra_info("is_readable")
-
-
 def test_old_tls_is_refused(webhook: Webhook) -> None:
     context = ssl.create_default_context(cafile=str(webhook.folder / "tls.crt"))
     context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -272,3 +273,9 @@ def test_it_does_not_start_with_what_it_cannot_use(tmp_path: Path) -> None:
     (tmp_path / "tls.key").write_bytes(certificate(2)[1])
     code, error = started()
     assert (code, error["reason"]) == (1, "MALFORMED")
+
+
+def test_an_idle_connection_stays_open(idle):
+    stream, since = idle
+    time.sleep(max(0, since + 6 - time.monotonic()))  # Uvicorn's default is five seconds
+    assert not stream.get_extra_info("is_readable")

@@ -114,6 +114,21 @@ async def connected(store: Store, folder: Path) -> AsyncIterator[ClientConnectio
             yield client._session.connection("owner")
 
 
+def side_by_side(*moods):
+    """Runs the test for all these moods at the same time, because it mostly waits."""
+
+    def decorate(test):
+        async def run(tmp_path):
+            async with asyncio.TaskGroup() as group:
+                for mood in moods:
+                    (tmp_path / mood).mkdir()
+                    group.create_task(test(tmp_path / mood, mood))
+
+        return run
+
+    return decorate
+
+
 async def test_a_slow_download_that_moves_on_takes_longer_than_the_stall_timer(tmp_path: Path) -> None:
     out = io.BytesIO()
     async with connected(Store("slow"), tmp_path) as connection:
@@ -123,7 +138,7 @@ async def test_a_slow_download_that_moves_on_takes_longer_than_the_stall_timer(t
     assert out.getvalue() == DATA
 
 
-@pytest.mark.parametrize("mood", ["hang", "deadline"])
+@side_by_side("hang", "deadline")
 async def test_a_download_that_stood_still_goes_on_from_where_it_was(tmp_path: Path, mood: str) -> None:
     out = io.BytesIO()
     store = Store(mood, mood, mood)
@@ -133,7 +148,7 @@ async def test_a_download_that_stood_still_goes_on_from_where_it_was(tmp_path: P
     assert not store.moods
 
 
-@pytest.mark.parametrize("mood", ["hang at once", "deadline at once"])
+@side_by_side("hang at once", "deadline at once")
 async def test_a_download_that_never_moves_is_given_up(tmp_path: Path, mood: str) -> None:
     store = Store(*[mood] * 9)
     async with connected(store, tmp_path) as connection:
@@ -143,7 +158,7 @@ async def test_a_download_that_never_moves_is_given_up(tmp_path: Path, mood: str
     assert store.moods
 
 
-@pytest.mark.parametrize("mood", ["hang", "deadline"])
+@side_by_side("hang", "deadline")
 async def test_an_upload_that_stood_still_goes_on_from_what_is_stored(tmp_path: Path, mood: str) -> None:
     store = Store(mood, mood)
     async with connected(store, tmp_path) as connection:
@@ -152,7 +167,7 @@ async def test_an_upload_that_stood_still_goes_on_from_what_is_stored(tmp_path: 
     assert not store.moods
 
 
-@pytest.mark.parametrize("mood", ["hang at once", "deadline at once"])
+@side_by_side("hang at once", "deadline at once")
 async def test_an_upload_of_which_the_store_takes_nothing_is_given_up(tmp_path: Path, mood: str) -> None:
     store = Store(*[mood] * 9)
     async with connected(store, tmp_path) as connection:
@@ -229,7 +244,7 @@ async def test_a_store_that_asks_for_old_bytes_again_never_gets_a_nonce_twice(tm
     assert first == second if lost < 8 << 20 else first[:HEADER_BYTES] != second[:HEADER_BYTES]
 
 
-@pytest.mark.parametrize("mood", ["full", "full at once"])
+@side_by_side("full", "full at once")
 async def test_a_full_store_is_waited_for_until_the_jobs_time_is_over(tmp_path: Path, mood: str) -> None:
     reports: list[Progress] = []
     store = Store(*[mood] * 3)
