@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
 
 import typer
 
-from keyquorum.cli.commands.documents.bulletin import KeysOption, OutOption, show_bulletin, show_order
+from keyquorum.cli.commands.documents.bulletin import show_bulletin, show_order
 from keyquorum.cli.commands.rosters.roster import (
     ask_for_signatures,
     show_roster,
@@ -62,17 +61,6 @@ def sign_file(
             show_unfinished(made.envelope, out or file, before, as_json)
     if not as_json:
         output.note(f"{out or file} now has the signature of {', '.join(names)}.")
-
-
-def cosign(
-    file: Annotated[Path, typer.Argument(help="A document that another operator signed.")],
-    operator_key: KeysOption,
-    out: OutOption,
-    passphrase_file: output.PassphraseFileOption = None,
-    as_json: output.JsonOption = False,
-) -> None:
-    """Add your signature to a document, without asking for confirmation."""
-    sign_file(file, operator_key, out, passphrase_file, ask=False, as_json=as_json)
 
 
 def _is_bulletin(envelope: bytes) -> bool:
