@@ -20,6 +20,8 @@ CI_TIERS = ("quick", "slow")
 RELEASE = "release"
 LARGE = "KEYQUORUM_RELEASE_CHECK"
 """The variable that tells a sampled test to choose its large size."""
+SAMPLED_BY_DEFAULT = "tests/adversarial/"
+"""CI runs one case of each slow test here, unless the test has its own `sampled`. All cases would exceed its limit."""
 EXPECTED_SKIPS = (
     # Each of these is one half of a pair: another test runs where this one cannot.
     "the liboqs C library is",
@@ -75,14 +77,19 @@ def _marked_tier(item):
     return RELEASE if "release_check" in names else next((name for name in names if name in CI_TIERS), "quick")
 
 
+def _sampled(item):
+    is_default = item.nodeid.startswith(SAMPLED_BY_DEFAULT) and _marked_tier(item) == "slow"
+    return item.get_closest_marker("sampled", pytest.mark.sampled(1).mark if is_default else None)
+
+
 def tiers_of(items):
     tiers = {item: _marked_tier(item) for item in items}
     tests = defaultdict(list)
     for item in items:
-        if tiers[item] in CI_TIERS and item.get_closest_marker("sampled"):
+        if tiers[item] in CI_TIERS and _sampled(item):
             tests[item.nodeid.partition("[")[0]].append(item)
     for cases in tests.values():
-        if size := cases[0].get_closest_marker("sampled").args:
+        if size := _sampled(cases[0]).args:
             tiers |= dict.fromkeys(set(cases).difference(evenly_spaced(cases, *size)), RELEASE)
     return tiers
 
@@ -105,7 +112,7 @@ def pytest_collection_modifyitems(config, items):
     tiers = tiers_of(items)
     chosen = {item for item in items if tiers[item] in wanted}
     if tier == RELEASE:
-        chosen |= {item for item in items if item.get_closest_marker("sampled")}
+        chosen |= {item for item in items if _sampled(item)}
     if config.getoption("all_cases"):
         chosen |= {item for item in items if _marked_tier(item) in wanted}
     # The quick tier reads only some files. No test may fall between the two tiers.
