@@ -1,4 +1,4 @@
-"""Runs client tests without the features that macOS and Windows lack. With KEYQUORUM_RELEASE_CHECK, it runs all of them."""
+"""Runs client tests without the features that macOS and Windows lack. The release check runs all of them."""
 
 from __future__ import annotations
 
