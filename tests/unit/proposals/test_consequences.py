@@ -1,6 +1,7 @@
 """What a plan says about the things that exist. The board is real; the test supplies what custodians would report."""
 
 import json
+import shutil
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -22,6 +23,7 @@ from keyquorum_core.joining.documents import MEMBERS, read_members
 from keyquorum_core.joining.register import Register
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.policy.facts import DataFacts, JobFacts
+from tests.support.board import Scene
 from tests.support.boards.founded import OPERATORS, agree, founded, key_of, scene, stated_by
 
 __all__ = ["founded", "scene"]
@@ -47,7 +49,6 @@ class Planner:
     def __init__(self, scene, monkeypatch):
         self.scene = scene
         self.declared = {"operators": scene.words(*OPERATORS), "owners": scene.words("alice", "mallory")}
-        agree(scene, owners=["alice", "mallory"], classifications=WIDE)
         self.roster = roster = scene.board.register.roster
         record = KeyRecord("demo", 1, "", "", 0, THREE, (), 3, roster.quorum_of(), "", KeyPolicy(), "active")
         key = KeyHealth("demo", 1, "active", 0, 0, replace(record, roster_digest=roster.digest), None, {}, None)
@@ -82,9 +83,17 @@ class Planner:
         return self.scene.client("olga", "cluster", *arguments, self.scene.root / "cluster.yaml")
 
 
+@pytest.fixture(scope="module")
+def widened(founded, tmp_path_factory):
+    with Scene(shutil.copytree(founded / "ledger", tmp_path_factory.mktemp("wide") / "scene")).serving() as scene:
+        agree(scene, owners=["alice", "mallory"], classifications=WIDE)
+    return scene.root
+
+
 @pytest.fixture
-def planner(scene, monkeypatch):
-    return Planner(scene, monkeypatch)
+def planner(widened, tmp_path, monkeypatch):
+    with Scene(shutil.copytree(widened, tmp_path / "scene")).serving() as scene:
+        yield Planner(scene, monkeypatch)
 
 
 def test_owners_and_policies(planner):
