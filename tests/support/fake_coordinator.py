@@ -428,6 +428,11 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
                     self.break_watch = False
                     await context.abort(grpc.StatusCode.UNAVAILABLE, "restarting")
 
+    async def ReadLog(self, request: pb.ReadLogRequest, context: Any) -> pb.ReadLogResponse:
+        """A job ends when it is committed, so its whole log is in the result."""
+        self._job(request.job_id)
+        return pb.ReadLogResponse(ended=True)
+
     async def Cancel(self, request: pb.CancelJobRequest, context: Any) -> pb.Job:
         job = self._job(request.job_id)
         self._move(job, "cancelled", request.why)

@@ -137,13 +137,19 @@ async def test_a_running_agent_follows_new_operators_that_its_admin_or_the_board
         assert rosters.current == each
 
 
-@pytest.mark.parametrize("pilot", [{"first_roster": "a" * 64}, {"first_roster": "", "oldest_release": ""}])
-async def test_a_roster_on_disk_needs_the_cluster_id_in_use(tmp_path, pilot):
+@pytest.mark.parametrize(
+    ("pilot", "message"),
+    [
+        ({"first_roster": "a" * 64}, "another cluster of the same name"),
+        ({"first_roster": "", "oldest_release": ""}, "protocol of releases 0.1 to 0.3"),
+    ],
+)
+async def test_a_roster_on_disk_needs_the_cluster_id_in_use(tmp_path, pilot, message):
     cluster = FakeCluster()
     config = load_config(cluster.worker_dir(tmp_path))
     rosters, later = RosterInUse(config), successor(cluster.roster)
     config.roster.write_bytes(sign_roster(dataclasses.replace(later, **pilot), [cluster.operator]))
-    with pytest.raises(RefusedError, match="another cluster of the same name"):
+    with pytest.raises(RefusedError, match=message):
         rosters.refresh()
     rosters.follow(sign_roster(later, [cluster.operator]))
     rosters.refresh()

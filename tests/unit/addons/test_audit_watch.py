@@ -304,7 +304,7 @@ def _full(*arguments: object) -> None:
 @pytest.mark.slow
 def test_it_follows_says_each_thing_once_and_stops_on_a_signal(watched: Desk) -> None:
     with serve(watched.log.files) as server:
-        line = ["audit", "watch", "--state", str(watched.folder / "s"), "--interval", "0.1", "--json", "--key", "demo"]
+        line = ["audit", "watch", "--state", str(watched.folder / "s"), "--every", "0.1", "--json", "--key", "demo"]
         process = subprocess.Popen(
             [
                 sys.executable,

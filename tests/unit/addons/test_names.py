@@ -9,12 +9,11 @@ from keyquorum.cli.commands.secrets.secret import _find_names
 from keyquorum.secrets.epochs import CipherState
 
 
-@pytest.mark.parametrize(("secrets", "is_upgraded", "unknown"), [(0, False, None), (1, False, 1), (0, True, 0)])
-def test_a_file_can_be_a_name_while_earlier_nodes_may_count_it(secrets, is_upgraded, unknown):
-    roster = SimpleNamespace(is_at_least=lambda release: is_upgraded)
+@pytest.mark.parametrize("secrets", [0, 1])
+def test_a_name_that_the_coordinator_cannot_suggest_is_counted_and_a_file_is_not(secrets):
     client = SimpleNamespace(
-        profile=SimpleNamespace(roster=roster, principal=lambda role: SimpleNamespace(name="alice")),
+        profile=SimpleNamespace(principal=lambda role: SimpleNamespace(name="alice")),
         key_dependents=lambda key: [Dependent(key, 1, "alice", files=1, keep_until=0, secrets=secrets)],
         cipher=lambda key, name, classification: SimpleNamespace(state=lambda: CipherState(key, name, 1, 1, ())),
     )
-    assert _find_names(client, "app").unknown == unknown
+    assert _find_names(client, "app").unknown == secrets

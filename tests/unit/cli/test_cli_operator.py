@@ -1,4 +1,4 @@
-"""Tests ``keyquorum operator``: making, signing in turn and showing documents. It signs nothing unreadable."""
+"""Tests ``keyquorum bulletin`` and ``sign FILE``: making, signing in turn and showing documents."""
 
 from __future__ import annotations
 
@@ -42,14 +42,20 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def call(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, dict[str, Any]]:
-    status = run(["operator", *arguments, "--json"])
+    status = run(["bulletin", *arguments, "--json"])
     return status, json.loads(capsys.readouterr().out)
 
 
 def sign(folder: Path, kind: str, by: str = "olga", out: str = "one.json") -> list[str]:
     key, target = str(folder / f"{by}.key.json"), str(folder / out)
-    return ["sign", kind, str(folder / f"{kind}.yaml"), "--cluster", "demo", "--version", "4", "--operator-key", key,
+    return ["create", kind, str(folder / f"{kind}.yaml"), "--cluster", "demo", "--version", "4", "--operator-key", key,
             "--out", target]  # fmt: skip
+
+
+def cosign(capsys: pytest.CaptureFixture[str], folder: Path, file: str, out: str) -> int:
+    status = run(["sign", file, "--operator-key", str(folder / "per.key.json"), "--out", out, "--yes"])
+    capsys.readouterr()
+    return status
 
 
 @pytest.mark.parametrize("kind", ["reference-values", "inventory"])
@@ -62,15 +68,15 @@ def test_two_operators_sign_one_after_the_other(folder: Path, kind: str, capsys:
     assert (status, shown["verified"], shown["sha256"]) == (0, False, made["sha256"])
     status, error = call(capsys, "show", one, *trust)
     assert (status, error["error"]["reason"]) == (1, "SIGNATURE_MISSING")
-    assert call(capsys, "cosign", one, "--operator-key", str(folder / "per.key.json"), "--out", both)[0] == 0
+    assert cosign(capsys, folder, one, both) == 0
     status, shown = call(capsys, "show", both, *trust)
     assert (status, shown["signed_by"], shown["verified"]) == (0, ["olga", "per"], True)
     assert shown["body"] == json.loads((folder / f"{kind}.yaml").read_text())
-    assert run(["operator", "show", both, *trust]) == 0
+    assert run(["bulletin", "show", both, *trust]) == 0
     assert "olga, per" in capsys.readouterr().out
     status, error = call(capsys, "show", both, *trust[:3], "prod")
     assert (status, error["error"]["reason"]) == (1, "BULLETIN")
-    assert run(["operator", "show", both, *trust[:2]]) == 2
+    assert run(["bulletin", "show", both, *trust[:2]]) == 2
 
 
 def test_new_operators_sign_what_the_old_ones_signed_as_the_next_version(
@@ -85,7 +91,7 @@ def test_new_operators_sign_what_the_old_ones_signed_as_the_next_version(
     status, error = call(capsys, *line, "--operators", str(folder / "old.json"))
     assert (status, error["error"]["reason"]) == (1, "SIGNATURE_MISSING")  # only olga signed it
     both = str(folder / "both.json")
-    assert call(capsys, "cosign", one, "--operator-key", str(folder / "per.key.json"), "--out", both)[0] == 0
+    assert cosign(capsys, folder, one, both) == 0
     line[1] = both
     assert call(capsys, *line, "--operators", str(folder / "operators.json"))[0] == 1  # nobody of these signed it
     assert call(capsys, *line, "--operators", str(folder / "old.json"))[0] == 0
@@ -124,7 +130,7 @@ def test_every_kind_can_be_loaded_by_its_name() -> None:
 
 def test_sign_shows_a_file_and_adds_the_signature_only_after_a_yes(folder, capsys, monkeypatch):
     file, trust = folder / "one.json", ["--operators", str(folder / "operators.json"), "--cluster", "demo"]
-    assert run(["bulletin", "create", *sign(folder, "inventory")[1:]]) == 0
+    assert run(["bulletin", *sign(folder, "inventory")]) == 0
     before, line = file.read_bytes(), ["sign", str(file), "--operator-key", str(folder / "per.key.json")]
     assert run(line) == 1  # no terminal, and no --yes
     for answer, status in (("n", 1), ("y", 0)):
@@ -219,7 +225,7 @@ def test_a_cosigner_sees_until_when_a_change_can_enter_the_ledger(folder, capsys
 )
 def test_sign_does_not_guess_what_was_meant(folder, monkeypatch, line):
     monkeypatch.chdir(folder)
-    assert run(["operator", *sign(folder, "inventory")]) == 0
+    assert run(["bulletin", *sign(folder, "inventory")]) == 0
     signed = (folder / "one.json").read_bytes()
     (folder / ("a" * 64)).write_bytes(signed)
     assert run(["sign", *line.split(), "--profile", str(folder / "profile.toml")]) == 2

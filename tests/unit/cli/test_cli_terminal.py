@@ -117,7 +117,7 @@ def test_the_command_hardens_its_own_process_before_it_reads_a_passphrase(tmp_pa
         "    print(dumpable(), resource.getrlimit(resource.RLIMIT_CORE)[1], secret)\n"
         "    raise SystemExit(5)\n"
         "keyquorum.cluster.files.keyfiles.unlock = unlock\n"
-        "assert keyquorum.cli.run(['version']) == 0 and dumpable() == 1\n"
+        "assert keyquorum.cli.run(['--version']) == 0 and dumpable() == 1\n"
         "getattr(keyquorum.cli, sys.argv.pop(1))()\n"
     )
     line = ["roster", "create", "--cluster=c", "--card=x", "--quorum=x", "--coordinator-cert=x", "--out=x"]

@@ -259,18 +259,13 @@ async def test_progress_of_a_wait_names_the_states(coordinator: FakeCoordinator,
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("way", ["honest", "spoiling", "of an earlier release"])
+@pytest.mark.parametrize("way", ["honest", "spoiling", "withholding"])
 async def test_small_artifacts_need_no_calls_of_their_own(world: World, tmp_path: Path, way: str) -> None:
     downloads = []
 
     class Enclosing(FakeCoordinator):
-        async def Commit(self, request, context):
-            if way == "of an earlier release" and "bundle" not in self.jobs[request.job_id].complete:
-                raise StateError(Reason.STATE, "the bundle is not complete")
-            return await super().Commit(request, context)
-
         def enclosed(self, job, kinds):
-            artifacts = {} if way == "of an earlier release" else super().enclosed(job, kinds)
+            artifacts = {} if way == "withholding" else super().enclosed(job, kinds)
             return {kind: data[::-1] if way == "spoiling" else data for kind, data in artifacts.items()}
 
         async def Download(self, request, context):

@@ -8,6 +8,7 @@ from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of, namin
 from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, WorkerMachine, why_not
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources, open_manifest
+from keyquorum_core.times import moment
 from tests.support.jobs.releases import QUORUM, refused
 from tests.support.scenes.coordinator import Owner
 
@@ -80,11 +81,11 @@ def test_a_worker_s_own_error_says_the_rest(reason: Reason, valid: bool, reachab
 @pytest.mark.parametrize(
     ("reason", "actual", "added"),
     [
-        (Reason.NOT_YET_VALID, 400, ": the worker's clock is about 10 min behind the coordinator's"),
-        (Reason.EXPIRED, 1090, ": the worker's clock is about 90 s ahead of the coordinator's"),
-        (Reason.EXPIRED, 998, ""),
+        (Reason.NOT_YET_VALID, moment(400), ": the worker's clock is about 10 min behind the coordinator's"),
+        (Reason.EXPIRED, moment(1090), ": the worker's clock is about 90 s ahead of the coordinator's"),
+        (Reason.EXPIRED, moment(998), ""),
         (Reason.EXPIRED, "yesterday", ""),
-        (Reason.TOO_LARGE, 400, ""),
+        (Reason.TOO_LARGE, moment(400), ""),
     ],
 )
 def test_a_report_about_dates_names_a_wrong_clock(reason, actual, added):

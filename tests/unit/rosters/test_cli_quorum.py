@@ -213,8 +213,8 @@ async def test_a_job_from_submission_to_files(world: World, tmp_path: Path, caps
     codes = await command(
         coordinator,
         tmp_path,
-        ["job", "status", job],
-        ["job", "status", job, "--follow"],
+        ["job", "show", job],
+        ["job", "show", job, "--follow"],
         ["job", "list"],
         ["job", "logs", job],
         ["job", "result", job],
@@ -258,7 +258,7 @@ async def test_what_the_coordinator_says_cannot_drive_the_terminal(
     folder = job_folder(tmp_path / "job")
     assert await command(coordinator, tmp_path, ["job", "submit", str(folder), "--key", "demo"]) == [0]
     (job,) = coordinator.jobs
-    lines = (["job", "status", job], ["job", "status", job, "-f"], ["job", "list"], ["job", "list", "--json"])
+    lines = (["job", "show", job], ["job", "show", job, "-f"], ["job", "list"], ["job", "list", "--json"])
     assert await command(coordinator, tmp_path, *lines) == [0] * 4
     captured = capsys.readouterr()
     assert "owned" in captured.out

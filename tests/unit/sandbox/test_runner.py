@@ -160,9 +160,9 @@ def test_a_folder_on_a_disk_is_encrypted_if_its_file_system_can(tmp_path: Path) 
         from pathlib import Path
         from keyquorum_core.job.manifest import Resources
         from keyquorum_gpu_worker.sandbox.runner import run_job
-        from keyquorum_gpu_worker.sandbox.scratch import JobFolder
+        from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 
-        with JobFolder(Path("mounted"), None) as folder:
+        with ScratchFolder(Path("mounted"), None) as folder:
             command = ("sh", "-c", "echo secret-text > secret-name; cat secret-name")
             run = run_job(command, folder, Resources(), user=None, cancelled=threading.Event())
             Path("mounted/other").write_text("public-text")
@@ -256,9 +256,9 @@ def test_killed_workers_job_dies_and_its_folder_is_swept(tmp_path: Path) -> None
         from keyquorum_core.job.manifest import Resources
         from keyquorum_gpu_worker.sandbox.runner import run_job
         from keyquorum_gpu_worker.sandbox.specification import choose_user
-        from keyquorum_gpu_worker.sandbox.scratch import JobFolder
+        from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
         base = Path({str(tmp_path)!r})
-        with JobFolder(base, choose_user(base)) as folder:
+        with ScratchFolder(base, choose_user(base)) as folder:
             (folder.work / "job.py").write_text(
                 "import time\\nwhile True: time.sleep(0.05); open('alive', 'a').write('x')")
             run_job(("python", "job.py"), folder, Resources(1, 256, 0, 60, 1), user=choose_user(base),
