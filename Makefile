@@ -93,7 +93,7 @@ FUZZ_TARGETS ?=
 fuzz: $(STAMP)
 	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS) $(FUZZ_TARGETS)
 
-# Every bit of genuine evidence, one at a time; CI takes 2 000 of each type.
+# Every bit of genuine evidence, one at a time; CI takes a sample of each type.
 flips: $(STAMP)
 	KEYQUORUM_EVERY_BIT=1 $(PYTEST) --all-cases -n 2 tests/adversarial/attestation/test_bit_flips.py
 

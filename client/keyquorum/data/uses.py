@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from typing import Final
 
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_runtime.rpc.unverified import hint
 
 _NAMED: Final = 8
-_LOG = logging.getLogger("keyquorum")
 
 
 def label_of(use: pb.Use) -> str:
@@ -34,13 +32,7 @@ def some_of(labels: Sequence[str]) -> str:
 async def require_unused(connection: ClientConnection, header: DataSetHeader, *, also_grants: bool) -> None:
     """Raises :class:`RefusedError` (``STATE``), which names the users. This guards against mistakes, not attacks."""
     name, request = header.description.name, pb.ListUsesRequest(data_set=header.digest)
-    try:
-        uses = hint(await connection.unary(DataNoticesStub(connection.channel).ListUses, request, timeout=120)).uses
-    except KeyquorumError as error:
-        if error.reason is not Reason.UNSUPPORTED:
-            raise
-        _LOG.warning("warning: the coordinator is too old to say which services and jobs need %s", name)
-        return
+    uses = hint(await connection.unary(DataNoticesStub(connection.channel).ListUses, request, timeout=120)).uses
     if labels := [label_of(each) for each in uses if also_grants or each.kind != "grant"]:
         raise RefusedError(
             Reason.STATE,

@@ -38,9 +38,9 @@ def migrate(
 ) -> None:
     """Migrate a cluster whose roster has no minimum cluster version, or 0.3.
 
-    The first run writes the next roster to FILE, and the operators sign that file with `keyquorum sign FILE`. The
-    second run verifies their signatures and installs the roster, for which the coordinator must be stopped. The command
-    changes nothing while a key ceremony is open. If it is interrupted, run it again.
+    The first run writes the next roster to FILE, and the operators sign that file with `keyquorum sign FILE
+    --operator-key KEY`. The second run verifies their signatures and installs the roster, for which the coordinator
+    must be stopped. The command changes nothing while a key ceremony is open. If it is interrupted, run it again.
     """
     from keyquorum_coordinator.config import load_config
     from keyquorum_coordinator.migration.next_roster import draft_roster, install_roster, installed_roster

@@ -82,7 +82,7 @@ def _require_no_open_ceremony(config: CoordinatorConfig) -> None:
             actual="; ".join(ceremonies),
             next_step="Nothing has changed. Run the cluster with its previous release, or with 0.5, until `keyquorum"
             " key ceremonies` shows that all have ended. `keyquorum key cancel ID` ends one that waits for approvals."
-            " Then migrate again.",
+            " Then migrate again. If a ceremony cannot end, see docs/guides/operator/migration.md.",
         )
 
 

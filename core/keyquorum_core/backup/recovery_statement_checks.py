@@ -175,7 +175,7 @@ def _missing(
                 "was itself restored from a backup, and does not have enough recovery statements yet"
             )
         elif testimony.known.signed is None:
-            missing[custodian.id] = "answered like an older release: upgrade it and the coordinator"
+            missing[custodian.id] = "did not state what it has signed"
         elif testimony.known.roster_version < roster.version:
             # It could still sign certificates of ceremonies that began under the older roster.
             missing[custodian.id] = (

@@ -89,11 +89,21 @@ def _mend_roster(directory: Path) -> None:
     except KeyquorumError:
         with suppress(KeyquorumError):  # opening the custodian reports the roster's problem
             finish_install(config)
+        if _is_before_migration(config.path(config.roster)):
+            return  # the delivery rewrites owners' files, which the previous release must still be able to read
         with suppress(KeyquorumError):
             delivery = DocumentDelivery(config)
             with suppress(UnavailableError):
                 delivery.member.look()
             delivery.install()
+
+
+def _is_before_migration(roster_file: Path) -> bool:
+    from keyquorum_core.operators.roster import peek_roster
+
+    with suppress(KeyquorumError, OSError):  # the board can replace a missing or damaged roster
+        return not peek_roster(roster_file.read_bytes()).is_migrated
+    return False
 
 
 def _announce(line: str) -> None:

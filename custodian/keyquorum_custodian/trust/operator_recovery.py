@@ -167,6 +167,7 @@ class OperatorRecovery:
         return merge([envelope, signed], "roster", max_bytes=2 * MAX_ROSTER)
 
     def _require_no_veto(self, current: Roster) -> None:
+        current.require_migrated()
         newest = LedgerChanges(self._keystore, log_name(current.log_key), current).roster
         # The present operators have signed it, so they have not lost their keys.
         if newest is not None and newest.version > current.version:

@@ -133,8 +133,7 @@ class CallerTls:
         try:
             answer = await self._stub.Renew(pb.RenewCertificateRequest(), timeout=_PATIENCE_SECONDS)
         except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:  # an earlier release of the coordinator
-                self._report(f"{self._peer} did not renew the TLS certificate: {error.details()}")
+            self._report(f"{self._peer} did not renew the TLS certificate: {error.details()}")
             return
         new = answer.certificate
         try:

@@ -216,9 +216,13 @@ class HttpConnection:
         try:
             with _as_os_error():
                 http.request(method, target, cast("list[bytes] | None", pieces), headers, preload_content=False)
-                return http.getresponse()
+                response = http.getresponse()
         finally:
             _is_own_request.reset(token)
+        if response.status < 200:  # the next request would get the final answer to this one
+            http.close()
+            raise ConnectionError(errno.EPROTO, f"the server sent the interim status {response.status}")
+        return response
 
 
 def open_socket(route: Route, seconds: float) -> socket.socket:

@@ -207,6 +207,15 @@ def test_an_answer_that_is_too_long_short_or_slow_is_refused(sent, pause, reason
     assert "secret" not in str(caught.value)
 
 
+def test_an_interim_status_is_not_taken_for_the_answer():
+    def answer(connected):
+        head(connected)
+        connected.sendall(b"HTTP/1.1 103 Early Hints\r\n\r\n" + OK)
+
+    with server(answer) as address, pytest.raises(UnavailableError):
+        blocking(f"http://{address}")
+
+
 def test_a_redirect_is_not_followed():
     def answer(connected):
         head(connected)

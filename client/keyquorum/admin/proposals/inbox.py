@@ -229,6 +229,7 @@ class Inbox:
             document = Document.peek(envelope)
             register = self.view().register
             register.require_room(document)
+            _require_no_migration(register, document)
             roster = register.roster
             if roster is not None and isinstance(document.content, Bulletin):
                 check_cluster_id(document.content, roster.cluster_id)
@@ -335,6 +336,7 @@ class Inbox:
 
     def _check(self, view: OperatorView, document: Document) -> None:
         view.register.require_room(document)
+        _require_no_migration(view.register, document)
         if not is_showable(document):
             raise RefusedError(
                 Reason.TOO_LARGE,
@@ -472,6 +474,12 @@ def remember_roster(profile: Path, installed: bytes, envelope: bytes, signers: I
     require_first_of_version(profile, document.roster, set(signers))
     memory.learn([envelope])
     memory.note(**{f"decision {document.digest}": b""})
+
+
+def _require_no_migration(known: Register, document: Document) -> None:
+    """The board would install that roster everywhere, although a key ceremony may be open."""
+    if document.kind == ROSTER and known.roster is not None:
+        known.roster.require_migrated()
 
 
 def _could_be_upgraded(known: Register) -> bool:
