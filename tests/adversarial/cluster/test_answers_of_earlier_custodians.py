@@ -10,7 +10,7 @@ import pytest
 
 from keyquorum.cluster.session import Session
 from keyquorum.data import storage_methods
-from keyquorum.jobs import methods as jobs
+from keyquorum.jobs import submission
 from keyquorum.secrets.age import key_requests as age
 from keyquorum.services import methods as services
 from keyquorum.services.ledger_changes import ServiceListing
@@ -161,6 +161,6 @@ async def test_an_heir_that_turns_out_to_be_a_member_sends_no_files_unconfirmed(
             await bob._session.unlocked("owner")
         await bob.key("key-1")
         monkeypatch.setattr(Session, "for_new_job", withheld)
-        monkeypatch.setattr(jobs, "send", send)
-        hold(monkeypatch, jobs, "resolve", meanwhile)
+        monkeypatch.setattr(submission, "send", send)
+        hold(monkeypatch, submission, "resolve", meanwhile)
         await fails(Reason.NO_QUORUM, bob.submit(job_folder(tmp_path / "job"), key="key-1"))
