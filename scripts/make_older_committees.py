@@ -17,16 +17,44 @@ WRITE = """
 import sys
 from pathlib import Path
 from keyquorum_coordinator.ledger.signing_key import encode_log_key
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.job.data_notice import POSTPONE, REGISTER, DataNotice
+from keyquorum_core.legacy.signed_notices import sign_notice
 from keyquorum_core.operators.bulletin import sign_bulletin
 from tests.support.bed.clock import Clock
-from tests.support.ceremonies import Make
+from tests.support.ceremonies import Destroy, Make
 from tests.support.custodian import THREE, build_committee
 from tests.support.logs.documents import Cluster
 from tests.support.scenes.promises import FIVE
 from tests.support.vendor import bulletin
 
+DAY = 86400
+
 def generate(committee):
     committee.generate()
+
+def generate_with_schedule(committee):
+    committee.generate(policy=KeyPolicy(retain_seconds=7 * DAY))
+
+def rotate(committee):
+    Make.rotate(committee, "key-1").activate()
+
+def erase_at_ch_1(committee):
+    Destroy(committee, "key-1", 1).approve().propose().erase_one("ch-1")
+
+def notify(committee, names, change, files=(), until=0):
+    notice = DataNotice("demo", "key-1", 1, "alice", committee.clock.now * 1000, change, files, until)
+    for name in names:
+        committee.nodes[name].data_notices.keep(sign_notice(notice, committee.owner.identity))
+
+def register(committee):
+    notify(committee, committee.ids, REGISTER, ("ab" * 32,))
+
+def register_at_ch_1(committee):
+    notify(committee, ["ch-1"], REGISTER, ("ab" * 32,))
+
+def postpone(committee):
+    notify(committee, committee.ids, POSTPONE, until=committee.clock.now + 40 * DAY)
 
 def rotate_without_ch_1(committee):
     Make.rotate(committee, "key-1", present=committee.ids[1:]).activate()
@@ -44,6 +72,11 @@ for name, steps in {
     "three-without-a-key": (),
     "three": (generate,),
     "three-revoked": (generate, revoke_at_ch_1),
+    "three-rotated": (generate_with_schedule, rotate),
+    "three-erased-at-one": (generate, rotate, erase_at_ch_1),
+    "three-registered": (generate_with_schedule, register),
+    "three-registered-at-one": (generate_with_schedule, register_at_ch_1),
+    "three-postponed": (generate_with_schedule, postpone),
     "five": (generate,),
     "five-stale": (generate, rotate_without_ch_1),
     "five-half-activated": (generate, activate_at_three),

@@ -1,7 +1,10 @@
 """The custodians in ``tests/data/older_committees``, before and after their migration. They have no servers."""
 
+import io
+import lzma
 import tarfile
 from contextlib import closing, contextmanager
+from functools import cache
 
 import pytest
 
@@ -10,6 +13,7 @@ from keyquorum_core.changes import commit_declarations
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.keywrap import load_keys
 from keyquorum_core.ledger.witness_keys import witness_name
+from keyquorum_core.migration import epoch_lists
 from keyquorum_core.operators.roster import RELEASE, peek_roster
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_runtime.tls.connections import TlsIdentity
@@ -20,9 +24,14 @@ from tests.support.processes.release_data import DATA
 from tests.support.scenes.changes import enter, show
 
 
+@cache
+def _archive():
+    return lzma.decompress((DATA / "older_committees" / "data.tar.xz").read_bytes())
+
+
 def older_committee(name, folder, clock=None):
     """No custodian can be opened before the committee has its next roster."""
-    with tarfile.open(DATA / "older_committees" / "data.tar.xz") as archive:
+    with tarfile.open(fileobj=io.BytesIO(_archive())) as archive:
         members = [member for member in archive if member.name.startswith(f"{name}/")]
         archive.extractall(folder, members, filter="data")
     folder, clock = folder / name, clock or Clock()
@@ -58,6 +67,11 @@ def migrated(name, folder):
     """``committee.first`` is the roster from before the migration."""
     with closing(older_committee(name, folder)) as committee:
         yield migrate(committee)
+
+
+def import_epochs(committee):
+    """Commits the list of each custodian."""
+    enter(committee, *(offer for name in committee.ids for offer in offers(committee, name, epoch_lists.KIND)))
 
 
 def offers(committee, name, kind):
