@@ -146,12 +146,14 @@ def test_a_job_is_cancelled_although_the_coordinator_refuses(simulate):
     assert "refuse_cancel j1 -> STATE" in simulate("--story", "2-of-3; submit alice k0 later j1; refuse_cancel j1")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("fault", ["fill_disk coordinator", "lose_blocks d0", "kill ch-1; status; cut_off de-1"])
 def test_the_status_promises_nothing_that_fails(simulate, fault):
     told = simulate("--story", f"2-of-3; grant d0 bob g1; status; {fault}; status")
     assert "status -> ok -> ok -> ok -> ok -> ok" in told, told
 
 
+@pytest.mark.release_check
 def test_a_seed_repeats_every_message(simulate):
     story = "2-of-3; lose_messages de-1; crash_after coordinator 4; rotate k0; restart; push bob k0 d1"
     first, again, other = (re.findall(r"messages (\w{12})", simulate("--story", story, "--seed", n)) for n in "112")
@@ -162,7 +164,7 @@ def test_a_seed_repeats_every_message(simulate):
     ("seed", "topics"),
     [
         ("1", "grants,keys,lies,overlaps,teams"),
-        ("3000", "keys,restores"),
+        pytest.param("3000", "keys,restores", marks=pytest.mark.release_check),
         pytest.param("405", "forks,keys,rules", marks=pytest.mark.release_check),
     ],
 )

@@ -67,6 +67,7 @@ def test_a_rehearsal_finds_a_copy_without_records_and_a_key_outside_the_folder(l
     assert problem.startswith(f"{outside} is outside the coordinator's folder")
 
 
+@pytest.mark.release_check
 def test_a_copy_that_reaches_no_custodian_does_not_replace_the_folder_in_the_live_store(linked):
     folder = linked.folder(COORDINATOR)
     linked.run(COORDINATOR, "keyquorum-coordinator backup --dir DIR --out ../main.backup")
@@ -100,6 +101,7 @@ def start_copy(linked, store):
     linked.until("copy", STATUS, "^failing: another coordinator of this cluster is running")
 
 
+@pytest.mark.release_check
 def test_only_one_coordinator_writes_after_a_lost_connection_or_a_freeze(linked):
     encrypt_secret(linked)
     linked.run(COORDINATOR, "keyquorum-coordinator backup --dir DIR --out ../main.backup")

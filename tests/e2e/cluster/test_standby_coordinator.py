@@ -65,6 +65,7 @@ def test_a_coordinator_obeys_the_policy_that_the_other_has_accepted(pair):
         eventually(lambda: "POLICY" in str(failures(1, lambda: derive(second))), "the second refuses", 5)
 
 
+@pytest.mark.release_check
 def test_a_custodian_with_a_token_gets_new_keys_while_a_coordinator_keeps_the_old_roster(pair, token):
     admins = Aging(pair.layout)
     admins.cluster, mine = pair.cluster, pair.cluster.custodians[ME]

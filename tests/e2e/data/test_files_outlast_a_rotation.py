@@ -71,6 +71,7 @@ def is_erased(keyquorum, key):
     return '"destroyed"' in keyquorum(f"key show {key} --json")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_file_keeps_its_epoch_until_it_is_moved(keyquorum, kind):
     writing, moving, reading = KINDS[kind]

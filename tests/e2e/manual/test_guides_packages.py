@@ -48,6 +48,7 @@ def commands_in(text, roots):
             yield ROLE_OF[program], command.callback
 
 
+@pytest.mark.release_check
 def test_every_import_that_a_guides_commands_can_reach_succeeds(machine):
     roots = {role: root_command(role) for role in ROLES}
     pages = defaultdict(lambda: defaultdict(set))

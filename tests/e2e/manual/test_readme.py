@@ -68,7 +68,7 @@ def test_in_a_fresh_clone(tmp_path):
     assert not subprocess.check_output([shutil.which("git"), "status", "--porcelain"], cwd=tmp_path / "clone")
 
 
-@pytest.mark.parametrize("installed", [from_wheels, from_git])
+@pytest.mark.parametrize("installed", [from_wheels, pytest.param(from_git, marks=pytest.mark.release_check)])
 def test_as_a_user_who_installed_the_extra_local(machine, installed):
     folder = f"readme-{installed.__name__}"
     script = f"mkdir {folder} && cd {folder} && cp -r ../examples .\n" + script_of(ROOT / "README.md", "make ")

@@ -55,6 +55,7 @@ def test_the_variational_loop(tmp_path):
         reader.follow("variational-loop")
 
 
+@pytest.mark.release_check
 def test_the_risk_simulation(tmp_path):
     """This tutorial also needs the extra `prepare` and the webhook, so it runs in the development environment."""
     with Reader(tmp_path) as reader:

@@ -103,6 +103,7 @@ def test_two_rosters_of_one_version_are_named_and_the_way_out_works(linked):
     check_secret(linked)
 
 
+@pytest.mark.release_check
 def test_an_operator_who_has_missed_a_roster_learns_it_from_the_custodians(linked):
     in_force = let_per_miss_a_roster(linked)
     check_that_files_give_no_second_roster(linked)

@@ -103,6 +103,7 @@ def test_work_goes_on_while_the_cluster_grows_and_each_admin_approves_once(linke
     assert "covers" not in linked.until("de-1", "keyquorum-custodian approve --dir DIR", "renew")
 
 
+@pytest.mark.release_check
 def test_an_owner_moves_everything_once_the_new_epoch_is_backed_up(linked):
     home = linked.home("alice")
     for name in ("cohort", "warned", "mislaid"):
