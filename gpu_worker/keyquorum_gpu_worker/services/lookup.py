@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
+import socket
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_gpu_worker.services.settings import FOLDER, SOCKET
-from keyquorum_runtime.web.blocking import request
 
-_MAX_BYTES: Final = 1 << 30
 _NAME: Final = re.compile(r"\w[\w.-]{0,63}((/\w[\w.-]{0,63}){2})?", re.ASCII)
 
 
@@ -35,13 +35,17 @@ def read_secret(name: str) -> bytes:
 def ask(path: str) -> bytes | None:
     """The agent's answer, or None if it does not know the path. Raises :class:`UnavailableError`."""
     place = os.environ.get("KEYQUORUM_AGENT_SOCKET") or str(FOLDER / SOCKET)
-    try:
-        url = f"http://localhost{path}"
-        response = request("GET", url, seconds=10, max_bytes=_MAX_BYTES, direct=True, unix_socket=place)
-        if response.status in (200, 404):
-            return response.body if response.status == 200 else None
+    try:  # A service's sandbox has neither the runtime package nor urllib3.
+        with closing(HTTPConnection("localhost")) as connection:
+            connection.sock = socket.socket(socket.AF_UNIX)
+            connection.sock.settimeout(10)
+            connection.sock.connect(place)
+            connection.request("GET", path)
+            with connection.getresponse() as response:
+                if response.status in (200, 404):
+                    return response.read() if response.status == 200 else None
         why = "its lease has expired"
-    except UnavailableError as error:
-        why = str(error.actual)
+    except (OSError, HTTPException) as error:
+        why = getattr(error, "strerror", None) or type(error).__name__
     step = "Start `keyquorum-worker agent run`, or set KEYQUORUM_AGENT_SOCKET."
     raise UnavailableError(Reason.UNAVAILABLE, f"no agent serves secrets at {place}", actual=why, next_step=step)
