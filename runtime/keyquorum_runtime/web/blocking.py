@@ -24,7 +24,6 @@ def request(
     max_bytes: int,
     authorities: ssl.SSLContext | None = None,
     direct: bool = False,
-    unix_socket: str = "",
 ) -> HttpResponse:
     """The response, whatever its status. ``seconds`` limits each step of connecting, and the whole exchange.
 
@@ -33,7 +32,7 @@ def request(
     """
     try:
         path = urlsplit(url)._replace(scheme="", netloc="", fragment="").geturl() or "/"
-        connection = HttpConnection(Route.to(url, direct=direct), seconds, authorities, unix_socket=unix_socket)
+        connection = HttpConnection(Route.to(url, direct=direct), seconds, authorities)
         with closing(connection), _deadline(connection, seconds):
             return connection.fetch(method, path, headers or {}, body, max_bytes=max_bytes)
     except TimeoutError:

@@ -86,7 +86,7 @@ class HttpConnection:
     """A connection to one server, for one request at a time. It connects when needed, and stays open if it can.
 
     ``seconds`` limits each read and write, and also connecting, unless ``connect_seconds`` does. ``authorities``
-    verifies an https server; the default is the system's. ``unix_socket`` is the path of an http server's socket.
+    verifies an https server; the default is the system's.
     Requests raise :class:`OSError`, or :class:`ValueError` for an invalid path or header."""
 
     def __init__(
@@ -96,13 +96,11 @@ class HttpConnection:
         authorities: ssl.SSLContext | None = None,
         *,
         connect_seconds: float | None = None,
-        unix_socket: str = "",
     ) -> None:
         self.route = route
         self._seconds = seconds
         self._connect_seconds = connect_seconds or seconds
         self._authorities = authorities
-        self._unix_socket = unix_socket
         self._http: HTTPConnection | None = None
         self._socket: socket.socket | None = None
         """urllib3 forgets it when a server announces its last response, although that is still being read."""
@@ -189,13 +187,8 @@ class HttpConnection:
             raise InterruptedError
         tls = (self._authorities or trusting()) if self.route.scheme == "https" else None
         http = self._http = _unopened(self.route, self._connect_seconds, tls, tunnel=tls is not None)
-        if self._unix_socket:
-            http.sock = socket.socket(socket.AF_UNIX)
-            http.sock.settimeout(self._connect_seconds)
-            http.sock.connect(self._unix_socket)
-        else:
-            with _as_os_error():
-                http.connect()
+        with _as_os_error():
+            http.connect()
         http.timeout = self._seconds
         self._socket = http.sock
         return http
