@@ -44,7 +44,8 @@ MODULES = (
 def load_roles():
     for package in map(importlib.import_module, PACKAGES):
         for module in pkgutil.walk_packages(getattr(package, "__path__", ()), f"{package.__name__}."):
-            importlib.import_module(module.name)
+            if not module.name.endswith(".__main__"):
+                importlib.import_module(module.name)
     for module in MODULES:
         importlib.import_module(module)
     # Typer loads pydantic when it first converts a value.
