@@ -48,6 +48,11 @@ def _ports_in_turn() -> Callable[[int], int]:
 ports._draw = _ports_in_turn()
 
 
+def pytest_collection_modifyitems(items):
+    """The simulation's file takes minutes, so the other processes would wait for it at the end."""
+    items.sort(key=lambda item: not item.nodeid.startswith("tests/simulation/"))
+
+
 def pytest_xdist_make_scheduler(config, log):
     return ByCluster(config, log) if config.getvalue("dist") == "loadfile" else None
 

@@ -4,7 +4,8 @@ Each case belongs to one tier:
 
 - ``quick`` (``make test``): a test without a marker, or with ``quick`` in a slow module
 - ``slow`` (the rest of CI): a test with ``slow``
-- ``release`` (``make test-release``): a test with ``release_check``, or a case that ``sampled`` leaves out
+- ``release`` (``make test-release``): a test with ``release_check`` or in ``too_long_for_ci.txt``, and the cases that
+  ``sampled`` leaves out
 
 The tool for mutants imports this module before pytest does, so: PYTEST_DONT_REWRITE
 """
@@ -13,6 +14,7 @@ import os
 import re
 import zlib
 from collections import defaultdict
+from pathlib import Path
 
 import pytest
 
@@ -22,6 +24,8 @@ LARGE = "KEYQUORUM_RELEASE_CHECK"
 """The variable that tells a sampled test to choose its large size."""
 SAMPLED_BY_DEFAULT = "tests/adversarial/"
 """CI runs one case of each slow test here, unless the test has its own `sampled`. All cases would exceed its limit."""
+TOO_LONG_FOR_CI = frozenset(Path(__file__).with_name("too_long_for_ci.txt").read_text().split())
+"""The costliest slow tests, which only the release check runs. Make one cheaper, and then delete its line."""
 EXPECTED_SKIPS = (
     # Each of these is one half of a pair: another test runs where this one cannot.
     "the liboqs C library is",
@@ -74,7 +78,9 @@ def has_quick_tests(file):
 def _marked_tier(item):
     """``release_check`` wins. Otherwise the marker that is closest to the test does."""
     names = [marker.name for marker in item.iter_markers()]
-    return RELEASE if "release_check" in names else next((name for name in names if name in CI_TIERS), "quick")
+    if "release_check" in names or item.nodeid.partition("[")[0] in TOO_LONG_FOR_CI:
+        return RELEASE
+    return next((name for name in names if name in CI_TIERS), "quick")
 
 
 def _sampled(item):

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import LARGE, evenly_spaced, has_quick_tests
+from tests.tiers import LARGE, TOO_LONG_FOR_CI, evenly_spaced, has_quick_tests
 
 ROOT = Path(__file__).parents[3]
 SAMPLE = """
@@ -105,6 +105,11 @@ def test_make_test_covers_each_promise_and_each_release():
         assert any(has_quick_tests(ROOT / "tests" / name) for name in re.findall(r"`(\S+\.py)`", row)), row
     for name in ("test_release_1.py", "test_later_releases.py"):
         assert "pytestmark = pytest.mark.slow" not in (ROOT / "tests/migration" / name).read_text()
+
+
+def test_the_list_of_long_tests_names_only_tests_that_exist():
+    entries = [entry.split("::") for entry in TOO_LONG_FOR_CI]
+    assert [(file, name) for file, *_, name in entries if f"def {name}(" not in (ROOT / file).read_text()] == []
 
 
 def test_no_module_imports_a_test_module():
