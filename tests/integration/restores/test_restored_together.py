@@ -368,7 +368,7 @@ def test_the_description_names_what_the_newest_backup_lacks(scene):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("kind", [CeremonyKind.REPLACE, CeremonyKind.DESTROY])
-def test_one_operator_orders_a_replacement_only_where_the_ledger_decides(scene, kind):
+def test_one_operator_orders_a_replacement_but_no_destruction(scene, kind):
     target = ME if kind is CeremonyKind.REPLACE else ""
     plan = scene.committee.plan("key-1", 1, kind=kind, target=target, certificate="ab" * 32)
     olga = Identity.generate()
@@ -376,7 +376,6 @@ def test_one_operator_orders_a_replacement_only_where_the_ledger_decides(scene, 
         sign(olga, PLAN_TYPE, plan.to_payload()),
         {"olga": olga.public, "per": Identity.generate().public},
     )
-    refused(Reason.SIGNATURE_MISSING, open_plan, order, operators, 2)
     if kind is CeremonyKind.REPLACE:
         assert open_plan(order, operators, 2).signers == ("olga",)
     else:
