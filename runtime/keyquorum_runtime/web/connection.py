@@ -1,6 +1,6 @@
 """The HTTP client of all roles: a urllib3 connection that another thread can interrupt.
 
-A timeout in urllib3 applies to each read, so a server could send one byte at a time for ever. Only closing the socket
+A timeout in urllib3 applies to each read, so a server could send one byte at a time endlessly. Only closing the socket
 ends such a request, and urllib3's pools do not reveal their sockets. So this module uses single connections, which also
 never follow a redirect. It imports urllib3 at the first request, because most commands make none.
 """
@@ -196,7 +196,7 @@ class HttpConnection:
     def _send(
         self, http: HTTPConnection, method: str, path: str, headers: Mapping[str, str], body: Pieces | None
     ) -> BaseHTTPResponse:
-        # An interruption while connecting found no socket, and the server could then hold this thread for ever.
+        # An interruption while connecting found no socket, and the server could then hold this thread indefinitely.
         if self.is_interrupted:
             raise InterruptedError
         headers = {**self.route.headers(), **headers}
