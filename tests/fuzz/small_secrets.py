@@ -11,6 +11,7 @@ from keyquorum.secrets.age.plugin import AgeConversation, identity_of, unwrap
 from keyquorum.secrets.age.recipient import FILE_TYPE, RecipientFile
 from keyquorum.secrets.age.stanza import Stanza
 from keyquorum.secrets.reserve import SlotReserve
+from keyquorum.secrets.reserve_marks import read_marks
 from keyquorum_core.datasets.header import DataSetDescription, SealedBodyKey
 from keyquorum_core.release.ciphertext import Header
 from keyquorum_core.release.key_request import KeyRequest
@@ -41,12 +42,9 @@ def from_age(*stanzas):
 
 def _stock(data):
     with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "slots").mkdir()
-        Path(folder, "slots", REQUEST.scope.digest.hex()[:32]).write_bytes(data)
         Path(folder, "slots.sqlite").write_bytes(data)
         stock = SlotReserve(Path(folder), REQUEST.scope, 1, bytes(32))
-        stock.adopt_from_release_4()
-        stock.take(3)
+        stock.take(stock.offer(3, lambda _: 0))
 
 
 SMALL_SECRETS = (
@@ -55,6 +53,7 @@ SMALL_SECRETS = (
     Target("slot-request", lambda data: KeyRequest.parse(data).slot_ids(), lambda: [REQUEST.payload()]),
     Target("slot-share", lambda data: decode_columns(data, (0, 2), 2), lambda: [bytes(128)]),
     Target("stock-copy", ReserveCopy.parse, lambda: [ReserveCopy("0" * 64, bytes(40)).payload()]),
+    Target("slot-marks", read_marks, lambda: [bytes(40)]),
     Target("slot-stock", _stock, lambda: [bytes(80)], examples=20),
     Target(
         "bech32", lambda data: bech32.decode("a", data.decode("latin-1")), lambda: [bech32.encode("a", b"x").encode()]

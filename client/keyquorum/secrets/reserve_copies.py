@@ -54,31 +54,33 @@ class ReserveCopies:
         except KeyquorumError as error:
             self._warn(error)
 
-    async def claim(self, stock: SlotReserve, count: int) -> bool:
-        """Move up to ``count`` slots into the reserve, and return whether any moved. A crash only loses them."""
+    async def claim(self, stock: SlotReserve, count: int) -> list[Entry]:
+        """Take up to ``count`` slots out of the copy, and record them as used. A crash only loses them."""
         async with self._claiming:
             for attempt in range(1, _CLAIM_ATTEMPTS + 1):
                 try:
-                    return await self._claim(stock, count)
+                    if (entries := await self._claim(stock, count)) is not None:
+                        return entries
                 except KeyquorumError as error:
                     has_lost_race = error.reason is Reason.STATE
                     if not has_lost_race or attempt == _CLAIM_ATTEMPTS:
                         self._warn(error)
                         break
-        return False
+        return []
 
-    async def _claim(self, stock: SlotReserve, count: int) -> bool:
+    async def _claim(self, stock: SlotReserve, count: int) -> list[Entry] | None:
+        """None if another process with this state folder has got the same slots."""
         envelope, entries = await self._read(stock)
         # A coordinator that was restored, or that lies, can show slots that were claimed before.
         known = await asyncio.to_thread(stock.known)
         entries = [entry for entry in entries if entry[0] not in known]
         self.left = len(entries)
-        if entries:
-            # The coordinator could ignore `replaces`. Simultaneous claims then seldom pick the same slots.
-            random.SystemRandom().shuffle(entries)
-            await self._write(stock, entries[count:], replaces=hashlib.sha256(envelope).digest())
-            await asyncio.to_thread(stock.adopt, entries[:count])
-        return bool(entries)
+        if not entries:
+            return []
+        # The coordinator could ignore `replaces`. Simultaneous claims then seldom pick the same slots.
+        random.SystemRandom().shuffle(entries)
+        await self._write(stock, entries[count:], replaces=hashlib.sha256(envelope).digest())
+        return await asyncio.to_thread(stock.take_spare, entries[:count]) or None
 
     async def _read(self, stock: SlotReserve) -> tuple[bytes, list[Entry]]:
         envelope = await self._exchange(b"")

@@ -19,6 +19,7 @@ from keyquorum.data.key_requests import make_request
 from keyquorum.secrets.epochs import SecretEpochs
 from keyquorum.secrets.reserve import Entry, SlotReserve
 from keyquorum.secrets.reserve_copies import ReserveCopies
+from keyquorum.secrets.reserve_marks import ReserveMarks
 from keyquorum.secrets.reserve_size import SMALL_STOCK, default_size, spare_size
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -98,6 +99,7 @@ class SlotKeySource:
         self._recount_at = 0.0
         self._renew_copy_at = 0.0
         self._copies = ReserveCopies(session, scope, keys.identity)
+        self._marks = ReserveMarks(session, scope)
         self._seen = seen
         self._present: tuple[KeyRecord, SlotReserve] | None = None
         self._kept_under = ""
@@ -121,8 +123,6 @@ class SlotKeySource:
             await self._fill(record, stock)
             await self._fill_copy(record, stock, spare)
         except KeyquorumError as error:
-            if not stock.size:
-                await asyncio.to_thread(stock.adopt_from_release_4)
             if not self.slots_left:
                 raise self._without_reserve(error, stock) from None
         return record.epoch
@@ -234,14 +234,8 @@ class SlotKeySource:
         """Up to ``count`` slots that no other call will get. The copy is only for a state folder without a reserve."""
         if self._stock_size == 0:
             return []
-        entries = await asyncio.to_thread(stock.take, count)
-        if entries or stock.size:
-            return entries
-        await asyncio.to_thread(stock.adopt_from_release_4)
-        while not (entries := await asyncio.to_thread(stock.take, count)):
-            if not await self._copies.claim(stock, count):
-                break
-        return entries
+        entries = await self._marks.take(stock, count)
+        return entries if entries or stock.size else await self._copies.claim(stock, count)
 
     async def _from_reserve(self, record: KeyRecord, stock: SlotReserve, entries: Sequence[Entry]) -> list[SlotKey]:
         tickets, checks = zip(*entries, strict=True)

@@ -1,6 +1,7 @@
 """Keeps owners' signed copies of their stocks of slots in the object store (docs/spec/small-ciphertext.md).
 
 A copy has no secret, and only its signer verifies it. Each caller has one copy for each scope, which the next replaces.
+The marks of a caller's used slots are stored in the same way, under another scope.
 """
 
 from __future__ import annotations

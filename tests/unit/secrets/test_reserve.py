@@ -3,7 +3,7 @@
 import asyncio
 import hashlib
 import os
-import struct
+import shutil
 import subprocess
 import sys
 from types import SimpleNamespace
@@ -12,9 +12,10 @@ import pytest
 from obstore.store import MemoryStore
 
 from keyquorum.secrets.reserve import Level, SlotReserve, levels
+from keyquorum.secrets.reserve_marks import MAX_MARKS, mark_of, read_marks, write_marks
 from keyquorum_coordinator.secrets.reserves import Reserves
 from keyquorum_coordinator.storage.objects import Objects
-from keyquorum_core.errors import Reason, StateError
+from keyquorum_core.errors import MalformedError, Reason, StateError
 from keyquorum_core.release.slots import SlotScope
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
@@ -25,8 +26,10 @@ from keyquorum.secrets.reserve import SlotReserve
 from keyquorum_core.release.slots import SlotScope
 stock = SlotReserve(pathlib.Path(sys.argv[1]), SlotScope("app", "alice", "rows", "research", ""), 1, bytes([1]) * 32)
 sys.stdin.read()
-for _ in range(10):
-    for ticket, _ in stock.take(2):
+taken = 0
+while taken < 20:
+    for ticket, _ in stock.take(stock.offer(2, lambda _: 0)):
+        taken += 1
         print(ticket.hex(), flush=True)
 os._exit(9)
 """
@@ -38,6 +41,10 @@ def reserve(folder, epoch=1):
 
 def entries(count):
     return [(os.urandom(24), os.urandom(16)) for _ in range(count)]
+
+
+def take(stock, count, mark=0):
+    return stock.take(stock.offer(count, lambda _: mark))
 
 
 def test_processes_that_share_a_folder_and_crash_never_get_the_same_slot(tmp_path):
@@ -52,25 +59,64 @@ def test_processes_that_share_a_folder_and_crash_never_get_the_same_slot(tmp_pat
         with process:
             taken += process.stdout.read().split()
     assert len(taken) == 60
-    taken += [ticket.hex() for ticket, _ in reserve(tmp_path).take(1000)]
+    taken += [ticket.hex() for ticket, _ in take(reserve(tmp_path), 1000)]
     assert sorted(taken) == sorted(ticket.hex() for ticket, _ in filled)
-    assert reserve(tmp_path).take(1) == []
+    assert take(reserve(tmp_path), 1) == []
 
 
-def test_a_used_slot_does_not_return_with_an_earlier_copy(tmp_path):
+def test_a_used_spare_slot_does_not_return_with_an_earlier_copy(tmp_path):
     spare = entries(2)
-    reserve(tmp_path).adopt(spare)
-    (used,) = reserve(tmp_path).take(1)
-    reserve(tmp_path).adopt(spare)
-    assert reserve(tmp_path).take(2) == [entry for entry in spare if entry != used]
+    assert reserve(tmp_path).take_spare(spare[:1]) == spare[:1]
+    assert reserve(tmp_path).take_spare(spare) == spare[1:]
+    assert take(reserve(tmp_path), 2) == []
+
+
+def test_a_copied_folder_has_no_slots_whatever_the_coordinator_says(tmp_path):
+    filled = entries(3)
+    reserve(tmp_path / "original").fill(filled, 3)
+    shutil.copytree(tmp_path / "original", tmp_path / "copy")
+    assert levels(tmp_path / "copy") == []
+    copy = reserve(tmp_path / "copy")
+    assert (copy.size, take(copy, 3), copy.take_spare(filled)) == (0, [], [])
+    (tmp_path / "original").rename(tmp_path / "moved")
+    assert take(reserve(tmp_path / "moved"), 3) == filled
+
+
+def test_slots_up_to_the_mark_are_used_and_a_returned_one_comes_last(tmp_path):
+    stock, filled = reserve(tmp_path), entries(4)
+    stock.fill(filled, 4)
+    stale = stock.offer(1, lambda _: 2)
+    assert take(stock, 1, mark=0) == [filled[2]]  # the coordinator has forgotten the mark
+    stock.give_back([filled[2]])
+    assert stock.take(stale) == []
+    assert take(stock, 4, mark=3) == [filled[3], filled[2]]
+
+
+def test_a_reserve_whose_mark_was_dropped_is_discarded(tmp_path):
+    stock = reserve(tmp_path)
+    stock.fill(entries(2), 2)
+    own = stock.offer(1, lambda _: 0).reserve_id
+    newer = {b"\xff" + number.to_bytes(15): 1 for number in range(MAX_MARKS)}
+    marks = read_marks(write_marks(newer | {own: 1}, bytes(16)))
+    assert marks == newer
+    assert (stock.offer(2, lambda reserve_id: mark_of(marks, reserve_id)).entries, stock.size) == ([], 0)
+
+
+def test_the_record_of_marks_is_pinned():
+    record = b"n" * 16 + b"a" * 16 + bytes(7) + b"\x07" + b"b" * 16 + bytes(6) + b"\x01\x00"
+    assert write_marks({b"b" * 16: 256, b"a" * 16: 7}, b"n" * 16) == record
+    assert read_marks(record) == {b"a" * 16: 7, b"b" * 16: 256}
+    for damaged in (record[:-1], record[:16], record + record[-24:], record[:-8] + b"\xff" * 8):
+        with pytest.raises(MalformedError):
+            read_marks(damaged)
 
 
 def test_a_process_that_missed_a_rotation_leaves_the_new_reserve_alone(tmp_path):
     late = reserve(tmp_path)
     late.fill(entries(3), 3)
     reserve(tmp_path, 2).fill(entries(4), 4)
-    assert late.take(1) == []
-    reserve(tmp_path, 2).take(1)
+    assert take(late, 1) == []
+    take(reserve(tmp_path, 2), 1)
     assert levels(tmp_path) == [Level("app", "rows", 2, 3, 4)]
 
 
@@ -78,7 +124,7 @@ def test_a_damaged_database_counts_as_lost_state(tmp_path):
     reserve(tmp_path).fill(entries(3), 3)
     (tmp_path / "slots.sqlite").write_bytes(b"damaged" * 1000)
     stock = reserve(tmp_path)
-    assert (stock.size, stock.take(1)) == (0, [])
+    assert (stock.size, take(stock, 1)) == (0, [])
     stock.fill(entries(3), 3)
     assert reserve(tmp_path).left == 3
 
@@ -87,20 +133,8 @@ def test_without_a_writable_folder_each_process_has_its_own_reserve(tmp_path):
     (tmp_path / "file").touch()
     stock, filled = reserve(tmp_path / "file" / "state"), entries(1)
     stock.fill(filled, 1)
-    assert reserve(tmp_path / "file" / "state").take(1) == []
-    assert (stock.take(1), stock.take(1)) == (filled, [])
-
-
-@pytest.mark.parametrize(("epoch", "taken", "adopted"), [(1, 0, 2), (1, 1, 0), (2, 0, 0)])
-def test_the_file_of_release_4_is_taken_over_once_if_it_is_unused(tmp_path, epoch, taken, adopted):
-    (tmp_path / "slots").mkdir()
-    content = struct.pack(">32sQ", bytes([epoch]) * 32, taken) + b"".join(map(b"".join, entries(2)))
-    (tmp_path / "slots" / SCOPE.digest.hex()[:32]).write_bytes(content)
-    for expected in (adopted, 0):
-        stock = reserve(tmp_path)
-        stock.adopt_from_release_4()
-        assert len(stock.take(5)) == expected
-        (tmp_path / "slots.sqlite").unlink()
+    assert take(reserve(tmp_path / "file" / "state"), 1) == []
+    assert (take(stock, 1), take(stock, 1)) == (filled, [])
 
 
 async def test_the_coordinator_accepts_one_of_several_claims_on_the_same_copy():
