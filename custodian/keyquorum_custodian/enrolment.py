@@ -13,6 +13,7 @@ from pathlib import Path
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.crypto.suite_choice import require_not_withdrawn
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.witness_keys import witness_name
@@ -62,6 +63,7 @@ def make_keys(config: CustodianConfig, address: str, now: int, suite: str) -> Ow
             actual=address,
             next_step="Give it with --address, for example ch-1.example:7443.",
         )
+    require_not_withdrawn(suite)
     identity = Identity.generate()
     recipient = RecipientKey.generate(suite)
     cosigner = Cosigner.generate(witness_name(config.cluster, config.id))

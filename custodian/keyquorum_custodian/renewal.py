@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.crypto.hpke import suite_of
+from keyquorum_core.crypto.suite_choice import replacement
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.operators.enrolment import EnrolmentCard, open_card
 from keyquorum_core.operators.roster import Roster
@@ -59,7 +60,7 @@ def prepare(
                 next_step="Use --again to generate other keys. The earlier card then becomes invalid.",
             )
         return known
-    made = make_keys(config, address or entry.address, now, suite_of(entry.hpke))
+    made = make_keys(config, address or entry.address, now, replacement(suite_of(entry.hpke)))
     put_next(config, made.files)
     with store.transaction():
         store.put_keys(made.identity, made.recipient, made.cosigner, _PREFIX)

@@ -12,12 +12,18 @@ from __future__ import annotations
 
 import importlib
 import logging
-from collections.abc import Callable
+import os
+import sys
+import warnings
+from collections.abc import Callable, Iterator
 from functools import lru_cache
-from typing import Any, Protocol
+from pathlib import Path
+from typing import Any, Final, Protocol
 
 from keyquorum_core.crypto.outer_algorithms import ALGORITHMS, Sizes
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+
+_GUIDE: Final = "docs/guides/setup/liboqs.md"
 
 
 class OuterKEM(Protocol):
@@ -75,25 +81,43 @@ class _LibOQS:
         return value
 
 
+def _library_candidates() -> Iterator[str]:
+    """The C library's possible names, in the order in which liboqs-python tries them."""
+    import ctypes.util
+
+    yield from filter(None, map(ctypes.util.find_library, ("liboqs", "oqs")))
+    prefix = Path(os.environ["OQS_INSTALL_PATH"]) if "OQS_INSTALL_PATH" in os.environ else Path.home() / "_oqs"
+    for folder in ("lib", "lib64"):
+        yield str(prefix.absolute() / folder / ("liboqs.dylib" if sys.platform == "darwin" else "liboqs.so"))
+
+
+def _loads(library: str) -> bool:
+    import ctypes
+
+    try:
+        ctypes.CDLL(library)
+    except OSError:
+        return False
+    return True
+
+
 @lru_cache(maxsize=1)
 def _load_oqs() -> Any:
     """The ``oqs`` module, or None if it is missing. The result is cached, so requests cannot trigger repeated
     searches."""
-    import ctypes.util
-
-    # `import oqs` downloads and compiles the C library if it is missing. So check first that the library is installed.
-    path = ctypes.util.find_library("oqs")
-    if not path:
-        return None
     # The module logs to standard output when it is imported. That would break the output of `--json`.
     logging.getLogger("oqs.oqs").disabled = True
     try:
-        ctypes.CDLL(path)
-        module = importlib.import_module("oqs")
-        # An unrelated package has the same import name.
-        return module if hasattr(module, "KeyEncapsulation") else None
-    except (ImportError, OSError, RuntimeError, KeyError, SystemExit, Warning):
+        # `import oqs` downloads and compiles the C library if it cannot load one.
+        if not any(map(_loads, _library_candidates())):
+            return None
+        # It warns if its version is not the library's. That does not matter, because each mechanism is checked.
+        with warnings.catch_warnings(action="ignore"):
+            module = importlib.import_module("oqs")
+    except (ImportError, OSError, RuntimeError, KeyError, SystemExit):
         return None
+    # An unrelated package has the same import name.
+    return module if hasattr(module, "KeyEncapsulation") else None
 
 
 def liboqs_kem(name: str) -> OuterKEM:
@@ -112,7 +136,7 @@ def find_kem(name: str, load: Callable[[], Any]) -> OuterKEM:
         raise RefusedError(
             Reason.UNSUPPORTED,
             "this KEM is not accepted as an outer layer",
-            expected="a variant of FrodoKEM, HQC or Classic McEliece that docs/spec/sealing.md lists",
+            expected="a variant of FrodoKEM or HQC that docs/spec/sealing.md lists",
             actual=name[:64],
         )
     oqs = load()
@@ -120,9 +144,9 @@ def find_kem(name: str, load: Callable[[], Any]) -> OuterKEM:
         raise UnavailableError(
             Reason.UNSUPPORTED,
             "a nested suite needs liboqs, which is not installed",
-            expected="the liboqs C library and the liboqs-python package",
+            expected="liboqs-python, and the C library on the system's path, in $OQS_INSTALL_PATH or in ~/_oqs",
             actual="at least one of them is missing",
-            next_step="Install the liboqs C library and liboqs-python, or choose a suite without '+'.",
+            next_step=f"Install both as {_GUIDE} describes, or choose a suite without '+'.",
         )
     enabled = oqs.get_enabled_kem_mechanisms()
     candidates = [_LibOQS(oqs, mechanism) for mechanism in algorithm.mechanisms if mechanism in enabled]
@@ -135,5 +159,6 @@ def find_kem(name: str, load: Callable[[], Any]) -> OuterKEM:
         expected=f"{' or '.join(algorithm.mechanisms)} with {algorithm.sizes}",
         actual="; ".join(f"another algorithm named {kem.name}, with {kem.sizes}" for kem in candidates)
         or "no such mechanism is enabled",
-        next_step=f"Install liboqs {algorithm.releases} with this mechanism enabled.",
+        next_step=f"Install liboqs {algorithm.releases} with this mechanism enabled ({_GUIDE})."
+        + (f" With liboqs 0.17 or later, give a new key +{algorithm.successor}." if algorithm.successor else ""),
     )

@@ -17,13 +17,16 @@ import contextlib
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from keyquorum_core.backup.file import KEYSTORE, TOKEN, BackedEpoch, BackupStatement, BackupWriter
+from keyquorum_core.backup.file import KEYSTORE, TOKEN, BackedEpoch, BackupStatement, BackupWriter, fingerprint
 from keyquorum_core.backup.records import SEEDS_EACH, BackupBodyRecord, join, pack_seeds
 from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.rebuild import MAX_GIFT
 from keyquorum_core.ceremony.states import CeremonyState
+from keyquorum_core.crypto.hpke import suite_of
+from keyquorum_core.crypto.suite_choice import covering, covers
 from keyquorum_core.encoding.streams import ByteSink
-from keyquorum_core.errors import KeyquorumError, Reason, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_custodian.backup.history import History
@@ -114,12 +117,16 @@ class Snapshot:
         """The (key, epoch) pairs whose seeds :meth:`records` has returned so far."""
         return [(each.key_id, each.epoch) for each in self.backed if each.seeds]
 
-    def records(self) -> Iterator[BackupBodyRecord]:
-        """All records, in the order of the format. Raises ``STATE`` if an epoch is destroyed during the backup."""
+    def records(self, recipients: Sequence[bytes]) -> Iterator[BackupBodyRecord]:
+        """All records, in the order of the format. Raises ``STATE`` if an epoch is destroyed during the backup, and
+        ``RECIPIENT`` before the first seed whose epoch has a stronger suite than one of ``recipients``."""
         yield from self._small
         for row, activated_at, ended_at in self._epochs:
             held = _held(self._keystore)
             expected = self._counts.get(row.ceremony_id, 0) if row.state != DESTROYED and held == KEYSTORE else 0
+            certificate = peek_certificate(row.certificate)
+            if expected:
+                self._require_strong_enough(recipients, certificate.plan)
             given = 0
             for record in epoch_records(self._keystore, row, activated_at=activated_at, ended_at=ended_at):
                 given += len(record.data) // 36 if record.kind == "seeds" else 0
@@ -132,11 +139,26 @@ class Snapshot:
                     actual=f"{given} seeds",
                     next_step="Start the backup again.",
                 )
-            self.backed.append(BackedEpoch(row.key_id, row.epoch, row.state, _digest(row.certificate), given, held))
+            self.backed.append(BackedEpoch(row.key_id, row.epoch, row.state, certificate.digest, given, held))
         yield from self._after
         yield from self._releases()
         if self.history is not None:
             yield from self.history.records()
+
+    def _require_strong_enough(self, recipients: Sequence[bytes], plan: CeremonyPlan) -> None:
+        for recipient in recipients:
+            # Whoever breaks the weaker suite would get the key from the backups of a quorum.
+            if not covers(suite_of(recipient), plan.suite):
+                kept = (row for row, _, _ in self._epochs if row.state != DESTROYED)
+                suites = {peek_certificate(row.certificate).plan.suite for row in kept}
+                raise RefusedError(
+                    Reason.RECIPIENT,
+                    f"the backup's recipient {fingerprint(recipient)[:16]} has a weaker suite than key {plan.key_id}",
+                    expected=f"{plan.suite}, or a stronger suite",
+                    actual=suite_of(recipient),
+                    next_step="No backup was made. Make a recipient for all keys of this custodian:"
+                    f" keyquorum-custodian backup keygen FILE --suite {covering(suites)}",
+                )
 
     def _releases(self) -> Iterator[BackupBodyRecord]:
         after = 0
@@ -192,8 +214,8 @@ def write_backup(
 def write_epoch(
     sink: ByteSink, keystore: Keystore, config: CustodianConfig, recipient: bytes, now: int, where: tuple[str, int]
 ) -> BackupStatement:
-    """Write one epoch in the format of a backup, for a drill that restores it. It is not recorded as a backup. Raises
-    the errors of :class:`Snapshot`."""
+    """Write one epoch in the format of a backup, for a drill that restores it. It must stay in memory, and is not
+    recorded as a backup. Raises the errors of :class:`Snapshot`."""
     return _write(sink, keystore, config, [recipient], Snapshot(keystore, config, now, only=where), sequence=1)
 
 
@@ -206,7 +228,8 @@ def _write(
     sequence: int = 0,
 ) -> BackupStatement:
     writer = BackupWriter(sink, recipients, cluster=config.cluster, custodian=config.id)
-    for record in snapshot.records():
+    # A drill's epoch never leaves this process, so the suite of the custodian's own key does not matter.
+    for record in snapshot.records(() if sequence else recipients):
         writer.add(record)
     if not sequence:
         sequence = record_backup(keystore, writer.opening.backup_id, snapshot.seeds_of, snapshot.now)
@@ -353,10 +376,6 @@ def _epoch_rows(keystore: Keystore) -> list[tuple[EpochRow, int, int]]:
         )
     }
     return [(row, *times[row.key_id, row.epoch]) for row in keystore.epochs()]
-
-
-def _digest(certificate: bytes) -> str:
-    return peek_certificate(certificate).digest
 
 
 def _records_after_epochs(keystore: Keystore) -> Iterator[BackupBodyRecord]:

@@ -92,7 +92,9 @@ def backup(
 
 def keygen(
     file: Annotated[Path, typer.Argument(help="The private key file to write. The public key is written to FILE.pub.")],
-    suite: Annotated[str, typer.Option(help="HPKE suite of the key.")] = "MLKEM768_X25519",
+    suite: Annotated[
+        str, typer.Option(help="HPKE suite of the key. To back up a key with a nested suite, add its +KEM.")
+    ] = "MLKEM1024_P384",
     recipient_passphrase_file: RecipientPassphraseFile = None,
     as_json: Json = False,
 ) -> None:

@@ -10,7 +10,8 @@ from keyquorum_core.backup.file import TOKEN, BackupReader, BackupStatement
 from keyquorum_core.backup.records import unpack_seeds
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import EpochCertificate
-from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.hpke import RecipientKey, suite_of
+from keyquorum_core.crypto.suite_choice import covers
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.recovery.answer import EpochSeeds, RecoveryShare, write_answer
 from keyquorum_core.recovery.items import Item, SealedKey
@@ -69,6 +70,7 @@ def draft_answer(backup: Path, recipient: RecipientKey, request: RecoveryRequest
             try:
                 certificate, seeds = epochs.of(item)
                 owners.require(request.cover, item, certificate, statement.custodian)
+                _require_strong_enough(request.cover.owner_hpke, certificate)
                 shares.append(seeds.share(item, request.cover.owner))
             except (RefusedError, StateError) as error:
                 errors.append(error)
@@ -121,6 +123,17 @@ class _Epochs:
         if listed.held == TOKEN:
             raise StateError(Reason.KEY_STATE, f"the seeds of {name} are in a hardware module, and in no backup")
         return self._held[place]
+
+
+def _require_strong_enough(one_time_key: bytes, certificate: EpochCertificate) -> None:
+    plan = certificate.plan
+    # Whoever breaks the weaker suite would get the data's key from the recorded answers.
+    if not covers(suite_of(one_time_key), plan.suite):
+        raise RefusedError(
+            Reason.RECIPIENT,
+            f"the request's key has a weaker suite than key {plan.key_id}, which has {plan.suite}",
+            next_step="The owner must ask again with release 0.6 or later, and with the key file for that suite.",
+        )
 
 
 def _refusal(error: KeyquorumError) -> str:

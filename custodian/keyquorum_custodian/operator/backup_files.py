@@ -19,6 +19,7 @@ from keyquorum_core.backup.checks import BackupCheck, CheckedBackup
 from keyquorum_core.backup.file import BackupReader, BackupStatement, fingerprint, open_statement
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.crypto.hpke import RecipientKey, check_public
+from keyquorum_core.crypto.suite_choice import require_not_withdrawn
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import canonical
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
@@ -40,8 +41,9 @@ _MAX_PUBLIC: Final = 2 << 20
 
 
 def new_recipient(path: Path, passphrase: str, suite: str) -> str:
-    """Write a new key pair to ``path`` and ``path``.pub. Returns its fingerprint. Raises ``EXISTS``, ``STORAGE`` and
-    ``PASSPHRASE``."""
+    """Write a new key pair to ``path`` and ``path``.pub. Returns its fingerprint. Raises ``EXISTS``, ``STORAGE``,
+    ``UNSUPPORTED`` and ``PASSPHRASE``."""
+    require_not_withdrawn(suite)
     key = RecipientKey.generate(suite)
     wrapped = keywrap.wrap(key.to_seed_bytes(), passphrase, purpose=RECIPIENT_PURPOSE)
     public = jcs.dumps({"format": RECIPIENT_PURPOSE, "hpke": base64.b64encode(key.public).decode()})

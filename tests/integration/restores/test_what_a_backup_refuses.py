@@ -31,13 +31,13 @@ RECOVERABLE_FILES = NamedKey("key-2", 1, "data", "files")
 SECRET = SlotItem("key-1", 1, "secrets", "personal", "", bytes(24))
 
 
-def draft(scene, keys, *items):
+def draft(scene, keys, *items, vault=VAULT):
     """From a new backup of ch-1."""
     backup = scene.committee.directory("ch-1") / "backup"
     with backup.open("wb") as file:
-        write_backup(file, scene.node.keystore, scene.node.config, [VAULT.public], int(scene.committee.clock()))
+        write_backup(file, scene.node.keystore, scene.node.config, [vault.public], int(scene.committee.clock()))
     return draft_answer(
-        backup, VAULT, RecoveryRequest.open(write_request(keys.name, keys.identity, VAULT.public, items)[1])
+        backup, vault, RecoveryRequest.open(write_request(keys.name, keys.identity, VAULT.public, items)[1])
     )
 
 
@@ -69,6 +69,17 @@ def test_an_owner_gets_only_its_own(scene):
     expected = ["ok", "UNKNOWN_OWNER", "UNKNOWN_KEY", "EPOCH"]
     assert verdicts(scene, scene.hospital, FILES, of_namesake, of_other_cluster, later) == expected
     assert verdicts(scene, scene.hospital, later) == "EPOCH"
+
+
+def test_no_seed_and_no_share_is_encrypted_more_weakly_than_its_key(scene):
+    scene.committee.generate("strong", suite="MLKEM1024_P384")
+    with pytest.raises(KeyquorumError, match="weaker suite than key strong") as caught:
+        draft(scene, scene.hospital, FILES)
+    assert caught.value.next_step.endswith("backup keygen FILE --suite MLKEM1024_P384")
+    vault = RecipientKey.generate("MLKEM1024_P384")
+    answer = draft(scene, scene.hospital, FILES, replace(FILES, key_id="strong"), vault=vault)
+    assert answer.given().total() == 1
+    assert "weaker suite than key strong" in answer.shares[1]
 
 
 def test_an_owner_that_is_younger_than_the_backup_is_left_to_the_admin(scene):

@@ -1,4 +1,4 @@
-"""A stand-in for the module of liboqs-python, with the names and sizes of liboqs 0.15 or 0.16. It is not secure.
+"""A stand-in for the module of liboqs-python, with the names and sizes of liboqs 0.15 to 0.17. It is not secure.
 
 As in the real library, the two variants of FrodoKEM have the same key pairs but different ciphertexts and secrets, and
 a wrong ciphertext gives a wrong secret instead of an error.
@@ -30,6 +30,10 @@ RELEASE_0_16 = {
     "FrodoKEM-976-SHAKE": SALTED,
     "eFrodoKEM-976-SHAKE": UNSALTED,
     "HQC-1": Mechanism(b"HQC 2025", 2241, 2321, 4433, 32),
+}
+RELEASE_0_17 = RELEASE_0_16 | {
+    "HQC-1": Mechanism(b"HQC 5.1", 2241, 32, 4433, 32),
+    "Classic-McEliece-348864f": Mechanism(b"McEliece", 261120, 6492, 96, 32),
 }
 
 

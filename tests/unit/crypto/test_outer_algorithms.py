@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import itertools
+import os
 import re
+import subprocess
+import sys
+from ctypes.util import find_library
 from dataclasses import astuple
 from pathlib import Path
 
+import _cffi_backend
 import pytest
 
 from keyquorum_core.crypto.hpke import RecipientKey, check_public, check_suite, seal
 from keyquorum_core.crypto.outer_algorithms import ALGORITHMS
 from keyquorum_core.crypto.outer_kem import OuterKEMs
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from tests.support.fakes.fake_liboqs import RELEASE_0_15, RELEASE_0_16, SALTED, UNSALTED, FakeLibOQS
+from tests.support.fakes.fake_liboqs import RELEASE_0_15, RELEASE_0_16, RELEASE_0_17, SALTED, UNSALTED, FakeLibOQS
 
 INFO = b"\x11" * 32
 FRODO = "MLKEM768_X25519+FrodoKEM-976-SHAKE"
 EPHEMERAL_FRODO = "MLKEM768_X25519+eFrodoKEM-976-SHAKE"
 SALTED_FRODO = f"{FRODO}-salted"
-RELEASES = {"0.15": RELEASE_0_15, "0.16": RELEASE_0_16}
+RELEASES = {"0.15": RELEASE_0_15, "0.16": RELEASE_0_16, "0.17": RELEASE_0_17}
 
 
 def machine(release: str) -> FakeLibOQS:
@@ -81,8 +86,9 @@ def test_the_new_names_decrypt_only_their_own_variant(suite: str, other_variant:
         (SALTED_FRODO, "0.16", RELEASE_0_15, "0.16 or later"),
         (FRODO, "0.15", {"FrodoKEM-976-SHAKE": SALTED}, "0.10 or later"),  # 0.16, built without eFrodoKEM
         ("MLKEM768_X25519+HQC-128", "0.15", RELEASE_0_16, "0.10 to 0.15"),
-        ("MLKEM768_X25519+HQC-1", "0.16", RELEASE_0_15, "0.16 or later"),
-        ("MLKEM768_X25519+HQC-1", "0.16", {"HQC-1": RELEASE_0_16["HQC-1"]._replace(shared_secret=64)}, "0.16 or later"),
+        ("MLKEM768_X25519+HQC-1", "0.16", RELEASE_0_15, "0.16 only"),
+        ("MLKEM768_X25519+HQC-1", "0.16", RELEASE_0_17, "give a new key +HQC-1-v51"),
+        ("MLKEM768_X25519+HQC-1-v51", "0.17", RELEASE_0_16, "0.17 or later"),
     ],
 )
 def test_a_machine_without_the_algorithm_refuses_before_it_encrypts(suite, receiving, mechanisms, advice) -> None:
@@ -102,6 +108,32 @@ def test_a_machine_without_the_algorithm_refuses_before_it_encrypts(suite, recei
     assert library.encapsulated == []
 
 
+@pytest.mark.parametrize("outer", ["HQC-1-v51", "Classic-McEliece-348864f"])
+def test_a_stored_key_decrypts_with_liboqs_0_17(outer: str) -> None:
+    kems = machine("0.17").kems
+    stored = RecipientKey.generate(f"MLKEM768_X25519+{outer}", kems=kems).to_seed_bytes()
+    key = RecipientKey.from_seed_bytes(stored, kems=kems)
+    assert key.open(seal(key.public, b"secret", INFO, kems=kems), INFO) == b"secret"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(bool(find_library("oqs")), reason="the liboqs C library is installed")
+@pytest.mark.parametrize(
+    ("folder", "variable", "is_found"),
+    [("_oqs/lib", False, True), ("prefix/lib64", True, True), ("_oqs/lib", True, False)],
+)
+def test_liboqs_python_is_imported_only_if_it_will_find_the_library(tmp_path, folder, variable, is_found) -> None:
+    """The real module would download the library otherwise. Here, any shared library stands in for it."""
+    (tmp_path / "oqs.py").write_text("print('imported')")
+    (tmp_path / folder).mkdir(parents=True)
+    (tmp_path / folder / "liboqs.so").symlink_to(_cffi_backend.__file__)
+    environment = os.environ | {"HOME": str(tmp_path), "PYTHONPATH": str(tmp_path)}
+    environment.pop("OQS_INSTALL_PATH", None)
+    environment |= {"OQS_INSTALL_PATH": str(tmp_path / "prefix")} if variable else {}
+    code = f"from keyquorum_core.crypto.hpke import suite_available; suite_available({FRODO!r})"
+    assert ("imported" in subprocess.check_output([sys.executable, "-c", code], env=environment, text=True)) == is_found
+
+
 def test_a_mechanism_that_the_specification_does_not_list_is_refused() -> None:
     with pytest.raises(RefusedError, match="not accepted"):
         check_suite("MLKEM768_X25519+HQC-7", kems=FakeLibOQS({"HQC-7": RELEASE_0_16["HQC-1"]}).kems)
@@ -113,4 +145,4 @@ def test_the_specification_lists_each_algorithm_with_its_sizes() -> None:
     for names, releases, sizes in re.findall(r"^\| (`.*`) \| (0\.\d+ [^|]*) \| ([\d |]+) \|$", page, re.MULTILINE):
         for name, generator in itertools.product(re.findall("`(.*?)`", names), ("-AES", "-SHAKE")):
             listed[name.replace("-G", generator)] = (releases, tuple(map(int, sizes.split("|"))))
-    assert listed == {name: (algorithm.releases, astuple(algorithm.sizes)) for name, algorithm in ALGORITHMS.items()}
+    assert listed == {name: (kem.releases, (kem.level, *astuple(kem.sizes))) for name, kem in ALGORITHMS.items()}

@@ -5,10 +5,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import hashlib
-import hmac
-import importlib
 import pickle
-from ctypes.util import find_library
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -23,11 +20,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keyquorum_core.crypto.hpke import MAX_PLAINTEXT, RecipientKey, Suite, check_public, seal, suite_available, suite_of
+from keyquorum_core.crypto.outer_algorithms import ALGORITHMS
 from keyquorum_core.crypto.outer_kem import OuterKEM, liboqs_kem
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from tests.support.samples import signed_vectors
+from tests.support.samples.hpke_schedule import key_and_nonce
 
 INFO = b"\x11" * 32
+FRODO = "MLKEM768_X25519+FrodoKEM-976-SHAKE"
 XWING = b"\x00\x0fMLKEM768_X25519"
 KEYS = {
     "MLKEM768_X25519": RecipientKey.from_seed_bytes(XWING + bytes(range(32))),
@@ -117,20 +117,8 @@ def test_x_wing_key_expansion_is_the_draft_s() -> None:
 
 
 def open_from_primitives(kem_id: int, shared: bytes, info: bytes, ciphertext: bytes) -> bytes:
-    """RFC 9180 §5.1 and §5.2, base mode, HKDF-SHA-256 and AES-256-GCM, from a KEM's shared secret."""
-    suite_id = b"HPKE" + kem_id.to_bytes(2, "big") + b"\x00\x01\x00\x02"
-
-    def extract(salt: bytes, label: bytes, ikm: bytes) -> bytes:
-        return hmac.digest(salt or bytes(32), b"HPKE-v1" + suite_id + label + ikm, "sha256")
-
-    def expand(secret: bytes, label: bytes, context: bytes, size: int) -> bytes:
-        text = size.to_bytes(2, "big") + b"HPKE-v1" + suite_id + label + context
-        return hmac.digest(secret, text + b"\x01", "sha256")[:size]
-
-    context = b"\x00" + extract(b"", b"psk_id_hash", b"") + extract(b"", b"info_hash", info)
-    secret = extract(shared, b"secret", b"")
-    nonce = expand(secret, b"base_nonce", context, 12)
-    return AESGCM(expand(secret, b"key", context, 32)).decrypt(nonce, ciphertext, b"")
+    key, nonce = key_and_nonce(kem_id, shared, info)
+    return AESGCM(key).decrypt(nonce, ciphertext, b"")
 
 
 def test_x_wing_blobs_open_as_the_specification_says() -> None:
@@ -259,7 +247,7 @@ def test_halves_of_a_nested_private_key_must_belong_together() -> None:
             RecipientKey.from_seed_bytes(twin, kems=fakes)
 
 
-@pytest.mark.skipif(bool(find_library("oqs")), reason="the liboqs C library is installed")
+@pytest.mark.skipif(suite_available(FRODO), reason="the liboqs C library is installed")
 def test_without_liboqs_a_nested_suite_says_what_to_install() -> None:
     with pytest.raises(UnavailableError) as caught:
         RecipientKey.generate("MLKEM768_X25519+FrodoKEM-976-SHAKE")
@@ -267,16 +255,10 @@ def test_without_liboqs_a_nested_suite_says_what_to_install() -> None:
     assert "liboqs" in caught.value.next_step
 
 
-@pytest.mark.skipif(not find_library("oqs"), reason="the liboqs C library is not installed (liboqs-python is)")
-def test_liboqs_layer(capsys: pytest.CaptureFixture[str]) -> None:
-    assert suite_available("MLKEM768_X25519+FrodoKEM-976-SHAKE")
-    assert capsys.readouterr().out == ""
-    enabled = importlib.import_module("oqs").get_enabled_kem_mechanisms()
-    families = {name.partition("-")[0]: name for name in sorted(enabled, reverse=True)}
-    for family in ("FrodoKEM", "HQC", "Classic"):
-        if family not in families:
-            continue  # a library built without it
-        key = RecipientKey.generate(f"MLKEM768_X25519+{families[family]}")
+@pytest.mark.skipif(not suite_available(FRODO), reason="the liboqs C library is not installed (liboqs-python is)")
+def test_liboqs_layer() -> None:
+    for suite in filter(suite_available, (f"MLKEM768_X25519+{outer}" for outer in ALGORITHMS)):
+        key = RecipientKey.generate(suite)
         sealed = seal(key.public, b"secret", INFO)
         assert RecipientKey.from_seed_bytes(key.to_seed_bytes()).open(sealed, INFO) == b"secret"
         with pytest.raises(RefusedError):

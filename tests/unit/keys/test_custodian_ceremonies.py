@@ -192,6 +192,12 @@ def test_a_plan_with_a_suite_nobody_has_is_refused(run: Run, suite: str, cause: 
     assert caught.value.reason is Reason.UNSUPPORTED
 
 
+def test_a_new_key_cannot_use_classic_mceliece(run: Run) -> None:
+    plan = dataclasses.replace(run.plan, suite="MLKEM768_X25519+Classic-McEliece-348864f")
+    error = refused(Reason.UNSUPPORTED, run.me.ceremonies.propose, run.committee.sign_plan(plan))
+    assert "a new key cannot have" in error.message
+
+
 def test_a_plan_for_a_key_that_exists_is_refused(run: Run) -> None:
     run.activate()
     plan = run.committee.plan(run.plan.key_id)

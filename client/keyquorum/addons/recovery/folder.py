@@ -12,7 +12,7 @@ from typing import Final
 
 from keyquorum.addons.recovery.locked_items import Locked
 from keyquorum.cluster.files.locking import exclusive
-from keyquorum_core.crypto.hpke import RecipientKey, seal
+from keyquorum_core.crypto.hpke import RecipientKey, Suite, seal
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
@@ -65,7 +65,9 @@ class RecoveryFolder:
             self._save_outputs(_unopened(wanted) | self._outputs())
             return request.cover
         recipient = self._owner.recipient
-        one_time_key = RecipientKey.generate(recipient.suite)
+        # Without a cluster, the epochs' suites are unknown. Only an outer layer follows from the owner's key file.
+        _, plus, outer = recipient.suite.partition("+")
+        one_time_key = RecipientKey.generate(f"{Suite.MLKEM1024_P384}{plus}{outer}")
         cover, file = write_request(self._owner.name, self._owner.identity, one_time_key.public, list(items.values()))
         _make_folder(self._path)
         # The key comes first, so that no request exists without it.

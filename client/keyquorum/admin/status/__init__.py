@@ -5,6 +5,7 @@
 - ``health``: the parts of a status
 - ``custodian_statements``: what custodians have signed about their health and epochs
 - ``verified_epochs``: remembers verified certificates for the next status
+- ``suites``: finds the keys whose suite is withdrawn
 - ``workers``: the state of workers
 - ``backups``: whether the custodians' backups cover every epoch
 - ``replaced_holders``: the holders of an epoch that may have left copies of its seeds

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from keyquorum_core.crypto.hpke import RecipientKey, Suite, check_public
 from keyquorum_core.crypto.signing import PUBLIC_IDENTITY_SIZE, Identity, PublicIdentity
+from keyquorum_core.crypto.suite_choice import require_not_withdrawn
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields, loads
@@ -105,6 +106,7 @@ def create_keys(
     if role not in ROLES:
         raise MalformedError(Reason.ROLE, "no such role", expected=" or ".join(ROLES), actual=role[:32])
     check(PRINCIPAL, name, "name")
+    require_not_withdrawn(suite)
     if not passphrase:
         raise RefusedError(Reason.PASSPHRASE, "the passphrase is empty")
     try:

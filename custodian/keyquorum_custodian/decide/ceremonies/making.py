@@ -27,6 +27,7 @@ from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.statement import MAX_ATTACHED
 from keyquorum_core.crypto.hpke import check_suite
+from keyquorum_core.crypto.suite_choice import require_not_withdrawn
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.migration.epoch_lists import old_key
@@ -40,6 +41,9 @@ async def check_making(facts: CeremonyFacts, plan: CeremonyPlan, signers: Sequen
     """Check a plan that the operators ``signers`` ordered. Raises ``CEREMONY``, ``UNSUPPORTED``, ``EXISTS``,
     ``KEY_STATE``, ``STATE``, ``CANARY``, ``QUOTA``, ``QUORUM_RULE`` or ``SIGNATURE_MISSING``."""
     check_plan(plan, cluster=facts.roster.cluster, roster_digest=facts.roster_digest, quorum=facts.quorum)
+    # An operator's earlier client could order such a key.
+    if plan.is_first:
+        require_not_withdrawn(plan.suite)
     try:
         check_suite(plan.suite)
     except (RefusedError, UnavailableError) as error:

@@ -108,7 +108,7 @@ class BackupsService(rpc.BackupsServicer):
         await self._wait_for_entries(snapshot)
         writer = await self._work(BackupWriter, sink, recipients, cluster=node.config.cluster, custodian=node.config.id)
         batch: list[BackupBodyRecord] = []
-        for record in snapshot.records():  # reads the keystore, so it must run in the keystore's thread
+        for record in snapshot.records(recipients):  # reads the keystore, so it must run in the keystore's thread
             batch.append(record)
             if len(batch) >= _BATCH_RECORDS or sum(len(each.data) for each in batch) >= _BATCH_BYTES:
                 await self._work(_add, writer, batch)
