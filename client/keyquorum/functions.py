@@ -23,12 +23,12 @@ from keyquorum.cluster.arguments import Duration, JobId
 from keyquorum.executor import program
 from keyquorum.executor.call_digest import call_digest
 from keyquorum.executor.function_job import FunctionJob, Packages, program_files
-from keyquorum.executor.inherited.environment import warn_of_missing
 from keyquorum.executor.pickling import RunsAsJob
-from keyquorum.executor.project import Project, check_modules
-from keyquorum.executor.results.failures import explain
+from keyquorum.executor.project import Project, check_modules, check_per_machine
+from keyquorum.executor.results.failures import explain, refusal
 from keyquorum.executor.results.printed import Printer, shows_output
-from keyquorum.executor.snapshots import SampleWarning, ValueSnapshots
+from keyquorum.executor.samples import DrawnSamples
+from keyquorum.executor.snapshots import ValueSnapshots
 from keyquorum.executor.values import read_error, read_value, with_source_lines
 from keyquorum.executor.versions import note_differences
 from keyquorum.jobs.idempotency import CallKey, check_key
@@ -39,7 +39,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, printable
 from keyquorum_core.job.job_name import MAX_NAME
 from keyquorum_core.job.manifest import Resources
 
-_SAMPLES = SampleWarning()
+_SAMPLES = DrawnSamples()
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +49,7 @@ class _Settings:
     modules: tuple[str, ...] = ()
     """Their names, because a module cannot be pickled."""
     show_output: bool | None = None
+    per_machine: tuple[str, ...] = ()
 
 
 def job[**P, R](
@@ -56,6 +57,7 @@ def job[**P, R](
     client: Client | None = None,
     packages: Packages = (),
     modules: Sequence[ModuleType] = (),
+    per_machine: Sequence[str] = (),
     allow_pickle: bool = False,
     show_output: bool | None = None,
     **options: Any,
@@ -68,14 +70,18 @@ def job[**P, R](
     file or a folder of wheels. Without ``client``, each call connects with the default profile.
 
     ``modules`` are your own imported modules or packages. The job receives their files, including a package's data
-    files. By default, a call's output appears in a terminal or notebook, and ``show_output`` overrides that.
+    files, and your values of their variables. ``per_machine`` names the variables and modules for which the job keeps
+    its own values, such as ``["DEVICE"]``, and the environment variables that it should run without. By default, a
+    call's output appears in a terminal or notebook, and ``show_output`` overrides that. Hidden files and
+    those that Git ignores are sent only if the option ``include`` matches them.
 
     The arguments are sent encrypted, as is everything that the function uses from its own module. Unless
     ``allow_pickle`` is set, the return value must be plain data, such as arrays, tensors, data frames or dataclasses.
     """
     shows_output(show_output)
     function_job = FunctionJob.read("keyquorum.job", packages, allow_pickle, options, Resources())
-    settings = _Settings(client, function_job, tuple(module.__name__ for module in check_modules(modules)), show_output)
+    names = tuple(module.__name__ for module in check_modules(modules))
+    settings = _Settings(client, function_job, names, show_output, tuple(check_per_machine(per_machine)))
     return lambda function: JobFunction(function, settings)
 
 
@@ -115,6 +121,7 @@ class JobFunction[**P, R](RunsAsJob):
             "client": self._settings.client,
             "packages": settings.packages,
             "modules": self._modules(),
+            "per_machine": self._settings.per_machine,
             "allow_pickle": settings.allow_pickle,
             "show_output": self._settings.show_output,
         }
@@ -150,9 +157,10 @@ class JobFunction[**P, R](RunsAsJob):
 
     def _submit(self, client: Client, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> SubmittedJob:
         inspect.signature(self.local).bind(*arguments, **keywords)
-        project = Project(self._modules())
-        pickled = ValueSnapshots(project).pickle(self, arguments, keywords)
-        warn_of_missing(pickled.environment, self._settings.job.options)
+        rules = self._settings.job.selection(client.profile)
+        project = Project(self._modules(), self._settings.per_machine, self._settings.job.variables, rules)
+        snapshots = ValueSnapshots(project)
+        pickled = snapshots.pickle(self, arguments, keywords)
         # The coordinator could test guesses of the arguments against the file's digest in the manifest.
         salt = os.urandom(32)  # readers ignore the bytes after a pickle
         call = pickle.dumps((pickled.content, {part.number: b"".join(part.pieces) for part in pickled.parts})) + salt
@@ -160,18 +168,16 @@ class JobFunction[**P, R](RunsAsJob):
         settings, more = self._settings.job, {}
         if settings.options.get("idempotency_key") is not None:
             more["idempotency_key"] = key = CallKey(check_key(settings.options["idempotency_key"]))
-            key.call = call_digest(self.local, arguments, keywords, project)
+            key.call = call_digest(self.local, arguments, keywords, snapshots.modules)
         entrypoint = "python", "-m", "keyquorum_calls.program", program.PYTHON
-        job = client._run(settings.submit(client._async, files, entrypoint, _name_of(self.local), **more))
-        states = pickled.generators.union(*(part.generators for part in pickled.parts))
-        if states and not job.repeated:
-            _SAMPLES.note(states, f"a call of {_name_of(self.local)}")
-        return job
+        return client._run(settings.submit(client._async, files, entrypoint, _name_of(self.local), **more))
 
     def _result(self, client: Client, job: JobId, timeout: Duration | None) -> R:
         try:
             result = client.result(job, timeout=timeout)
         except JobFailedError as error:
+            if program.REFUSAL in error.result.files:
+                raise refusal(error.result.files[program.REFUSAL]) from None
             explain(error)
             error.add_note(with_source_lines(printable(error.result.log[-4096:].decode("utf-8", "replace"))))
             _note_versions(error, error.result)
@@ -183,6 +189,7 @@ class JobFunction[**P, R](RunsAsJob):
             if program.VALUE not in result.files:
                 raise StateError(Reason.NOT_FOUND, f"job {result.job_id} ended without a return value")
             try:
+                _SAMPLES.note(result.files.get(program.DRAWN, b"")[: 1 << 20], result.job_id)
                 return cast(R, read_value(result.files[program.VALUE], allow_pickle=self._settings.job.allow_pickle))
             except KeyquorumError as error:
                 error.details["job"] = result.job_id

@@ -87,6 +87,7 @@ class Client(SyncMethods):
         idle: Duration = "10m",
         retries: int = 0,
         modules: Sequence[ModuleType] = (),
+        per_machine: Sequence[str] = (),
         packages: Packages = (),
         allow_pickle: bool = False,
         show_output: bool | None = None,
@@ -108,7 +109,7 @@ class Client(SyncMethods):
 
         settings = ExecutorSettings.read(max_workers, idle, retries, packages, allow_pickle, show_output, options)
         return JobExecutor(
-            self._async, self._async._session, self._run, settings, initializer, tuple(initargs), modules
+            self._async, self._async._session, self._run, settings, initializer, tuple(initargs), modules, per_machine
         )
 
     def cipher(

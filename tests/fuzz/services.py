@@ -3,16 +3,13 @@
 import asyncio
 import json
 import tempfile
-from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
 from keyquorum.executor import serving
 from keyquorum.executor.frames import FrameExchange, JobProcessState
-from keyquorum.executor.snapshots import SampleWarning
-from keyquorum.executor.values import read_error, read_value
+from keyquorum.executor.samples import DrawnSamples
 from keyquorum.executor.versions import note_differences
-from keyquorum.executor.writer import describe_error
 from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
 from keyquorum.services.folder import read_service
 from keyquorum.services.public_file import PublicFile
@@ -26,7 +23,6 @@ from keyquorum_protos.v1.coordinator_pb2 import Outcome
 from scripts.vectors.owners.make_channel_vectors import KEYS
 from scripts.vectors.owners.make_service_vectors import case
 from tests.fuzz.target import Target
-from tests.support.samples import results
 from tests.support.software import write
 
 _KEY_BYTES = len(KEYS["worker"].public)
@@ -52,7 +48,7 @@ def _hello(data):
 def _answers(data):
     """What a job's program sends. Pickles can name any size, so only their frames are read."""
     pieces = iter([data])
-    job = JobProcessState(SampleWarning(), allow_pickle=False, show_output=False)
+    job = JobProcessState(DrawnSamples(), allow_pickle=False, show_output=False)
 
     async def receive():
         return next(pieces, b"")
@@ -60,27 +56,7 @@ def _answers(data):
     return asyncio.run(FrameExchange(SimpleNamespace(receive=receive), job)._next_answer())
 
 
-def _returned(read, data):
-    """No code of the caller's classes may run."""
-    results.RAN.clear()
-    try:
-        return read(data)
-    finally:
-        assert results.RAN == []
-
-
-def _values():
-    values = results.standard_values() | results.numpy_values()
-    return [results.written(value) for value in (*values.values(), [results.Hashed()])]
-
-
-def _exceptions():
-    return [describe_error(results.Diverged(7, loss=2.5)), describe_error(FileNotFoundError(2, "gone", "file"))]
-
-
 SERVICES = (
-    Target("function-value", partial(_returned, read_value), _values, examples=300),
-    Target("function-exception", partial(_returned, read_error), _exceptions),
     Target("service-public-file", PublicFile.parse, lambda: [_public_file()]),
     Target("channel-proof", outcome_from_bytes, lambda: [Outcome(leaf=b"{}", evidence=b"{}").SerializeToString()]),
     Target("channel-hello", _hello, lambda: [b"".join(Hello(bytes(32), KEYS["worker"].public).message)]),

@@ -4,7 +4,10 @@
 - ``project``: the caller's modules and packages, which travel as files
 - ``pickling``: which other code travels with a call
 - ``snapshots``: pickles a call, and each variable that it names
-- ``inherited``: the settings of libraries and of the caller's modules, which travel with a call
+- ``inherited``: gives a job the caller's settings, or fails the call
+- ``module_values``: notices when the variables of the caller's modules change
+- ``offers``: describes those variables, so that a job can compare its own
+- ``samples``: fails a call whose random samples repeat
 - ``versions``: compares the libraries at home with those in the job
 - ``values``: reads what comes back, without running code from the worker
 - ``results``: rebuilds arrays, tables and instances for ``values``

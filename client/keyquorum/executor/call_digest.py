@@ -1,17 +1,15 @@
 """A digest of a function's call that is the same in every process, for idempotency keys.
 
-Pickles of equal calls differ: in the order of sets, in paths of source files, and in random ids of classes. The digest
-covers the arguments, the function's code, and what that code uses from its own module, the files of ``modules``,
-and the settings of libraries. Other code counts by its name.
+It covers the arguments, the function's code, and what that code uses from its own module, the files and variables of
+``modules``, the settings of libraries, and the time zone. Other code counts by its name.
 """
 
 from __future__ import annotations
 
-import copyreg
 import dis
-import hashlib
 import inspect
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
@@ -21,10 +19,12 @@ from typing import Any
 
 import cloudpickle
 
+from keyquorum.executor.inherited.fingerprints import ValueDigests
 from keyquorum.executor.inherited.library_settings import changed_settings
+from keyquorum.executor.inherited.module_variables import CACHED
+from keyquorum.executor.module_values import ModuleValues
 from keyquorum.executor.pickling import RunsAsJob, is_sent_by_value
-from keyquorum.executor.project import Project
-from keyquorum.executor.variables import CACHED, class_variables
+from keyquorum.executor.variables import class_variables
 from keyquorum_core.encoding.transcript import H
 
 _LABEL = "keyquorum/v1/function-call"
@@ -34,47 +34,30 @@ def call_digest(
     function: Callable[..., object],
     arguments: tuple[Any, ...],
     keywords: dict[str, Any],
-    project: Project | None = None,
+    modules: ModuleValues | None = None,
 ) -> bytes:
     """The call must be one that can be pickled."""
     # A wrapper can give the arguments other defaults or another meaning, and its code counts too.
     bound = inspect.signature(function, follow_wrapped=False).bind(*arguments, **keywords)
     bound.apply_defaults()
     call: tuple[object, ...] = function, dict(bound.arguments)
-    if project is not None and project.files:
-        changed = {(holder, name): vars(holder).get(name) for holder, name in project.changed_variables()}
-        call += sorted(project.files.items()), changed
-    if settings := changed_settings():
+    if modules is not None and modules.project.files:
+        call += sorted(modules.project.files.items()), modules.contents()
+    per_machine = modules.project.per_machine if modules is not None else ()
+    if settings := changed_settings(left_out=per_machine):
         call += (settings,)
+    if (time.timezone or time.daylight) and "TZ" not in per_machine:
+        call += (time.timezone, time.altzone, time.tzname)
     return _Digests(getattr(function, "__module__", "")).of(call)
 
 
-class _Digests:
+class _Digests(ValueDigests):
     def __init__(self, own_module: str) -> None:
+        super().__init__()
         self._own_module = own_module
-        self._known: dict[int, tuple[object, bytes]] = {}  # it keeps each value, so that no other gets its id
 
-    def of(self, value: Any) -> bytes:
-        kind = type(value)
-        if kind in (bytes, bytearray):
-            return H(_LABEL, b"bytes", hashlib.sha256(value).digest())
-        if value is None or kind in (bool, int, float, complex, str):
-            return H(_LABEL, b"plain", (hex(value) if kind is int else ascii(value)).encode())
-        if id(value) not in self._known:
-            self._known[id(value)] = value, H(_LABEL, b"cycle")
-            parts = hashlib.sha256(b"".join(self._parts(value))).digest()
-            self._known[id(value)] = value, H(_LABEL, kind.__qualname__.encode(), parts)
-        return self._known[id(value)][1]
-
-    def _parts(self, value: Any) -> Iterable[bytes]:
-        kind = type(value)
-        if kind in (list, tuple):
-            return map(self.of, value)
-        if kind in (set, frozenset):
-            return sorted(map(self.of, value))
-        if kind is dict:
-            return (self.of(key) + self.of(item) for key, item in value.items())  # a function can see their order
-        return map(self.of, self._members(value))
+    def _hash(self, *parts: bytes) -> bytes:
+        return H(_LABEL, *parts)
 
     def _members(self, value: Any) -> Iterable[object]:
         if isinstance(value, ModuleType):
@@ -92,13 +75,9 @@ class _Digests:
         if isinstance(value, MethodType) and getattr(value.__self__, value.__func__.__name__, None) != value:
             return [value.__self__, value.__func__]
         try:
-            reducer: Any = copyreg.dispatch_table.get(type(value))
-            reduced = reducer(value) if reducer else value.__reduce_ex__(4)
+            return self._reduced(value)
         except TypeError:
             return [cloudpickle.dumps(value)]
-        if isinstance(reduced, str):
-            return [reduced, value.__wrapped__] if hasattr(value, "__wrapped__") else [reduced]
-        return [list(part) if isinstance(part, Iterator) else part for part in reduced]
 
 
 def _is_found_by_name(value: type | FunctionType) -> bool:

@@ -15,14 +15,14 @@ from keyquorum.aio import AsyncClient
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.session import Session
 from keyquorum.executor import serving
-from keyquorum.executor.inherited.environment import warn_of_missing
 from keyquorum.executor.job_group import ExecutorSettings, JobGroup, require_count
 from keyquorum.executor.joblib_backend import joblib_backend
 from keyquorum.executor.pickling import inner_function
 from keyquorum.executor.pool import PendingCall
 from keyquorum.executor.program import Invocation, call_each, call_seeded
 from keyquorum.executor.project import Project
-from keyquorum.executor.snapshots import PickledCall, SentValue, ValueSnapshots, seeded_states
+from keyquorum.executor.samples import seeded_states
+from keyquorum.executor.snapshots import PickledCall, SentValue, ValueSnapshots
 from keyquorum_core.errors import MalformedError, Reason
 
 _KEPT_SHARE: Final = 8
@@ -54,16 +54,16 @@ class JobExecutor(Executor):
         initializer: Callable[..., object] | None,
         initargs: tuple[Any, ...],
         modules: Sequence[ModuleType],
+        per_machine: Sequence[str],
     ) -> None:
-        project = Project(modules)
+        project = Project(modules, per_machine, settings.job.variables, settings.job.selection(session.profile))
         kept_bytes = min(_MAX_KEPT_BYTES, (settings.job.options["resources"].memory_mib << 20) // _KEPT_SHARE)
         self._snapshots = ValueSnapshots(project, kept_bytes)
         self._retries = settings.retries
-        self._options = settings.job.options
         self._max_workers = settings.max_workers
         """Dask reads this attribute of any executor, to learn how many tasks it can run at once."""
         begin: Invocation = initializer or type(None), initargs, {}
-        later = first = self._pickled(begin)
+        later = first = self._pickled(begin, is_initializer=True)
         if states := seeded_states():  # only one job continues them, so that no samples repeat
             first = self._pickled((call_seeded, (states, begin), {}), begin[:1])
         self._group = JobGroup(client, session, settings, project.files, first, later)
@@ -119,7 +119,7 @@ class JobExecutor(Executor):
     def joblib_backend(self) -> Any:
         """Return a backend for ``joblib.parallel_config`` that runs joblib's tasks on all jobs of this executor."""
         # joblib limits its own queue, and submits while it holds a lock that its callbacks need.
-        return joblib_backend(partial(self._submit_each, may_wait=False), self.stop, self._max_workers)
+        return joblib_backend(partial(self._submit_each, is_joblib=True), self.stop, self._max_workers)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and stop the jobs after the last one. Pressing Ctrl-C during the wait cancels the
@@ -138,11 +138,12 @@ class JobExecutor(Executor):
         raise TypeError("an executor cannot be pickled. Create one in each process")
 
     def _submit_each(
-        self, invocations: list[Invocation], unchanged: set[SentValue] | None = None, *, may_wait: bool = True
+        self, invocations: list[Invocation], unchanged: set[SentValue] | None = None, *, is_joblib: bool = False
     ) -> Future[Any]:
+        """Libraries that use joblib count on each task getting its own copy of a random generator."""
         callees = list({id(function): function for function, _, _ in invocations}.values())
-        pickled = self._pickled((call_each, (invocations,), {}), callees, unchanged)
-        return self._queue(pickled, (_kind_of(callees[0]), len(invocations)), may_wait=may_wait)
+        pickled = self._pickled((call_each, (invocations,), {}), callees, unchanged, may_repeat_samples=is_joblib)
+        return self._queue(pickled, (_kind_of(callees[0]), len(invocations)), may_wait=not is_joblib)
 
     def _queue(self, pickled: PickledCall, kind: Any, *, may_wait: bool = True) -> Future[Any]:
         call = PendingCall(Future(), pickled, kind, self._retries)
@@ -150,12 +151,12 @@ class JobExecutor(Executor):
         return call.future
 
     def _pickled(
-        self, invocation: Invocation, callees: Sequence[Any] = (), unchanged: set[SentValue] | None = None
+        self, invocation: Invocation, callees: Sequence[Any] = (), unchanged: set[SentValue] | None = None, **how: bool
     ) -> PickledCall:
         for function in callees or invocation[:1]:
             if not callable(function):
                 raise wrong("the function", "something that can be called", type(function))
-        pickled = self._snapshots.pickle(*invocation, callees=callees, unchanged=unchanged)
+        pickled = self._snapshots.pickle(*invocation, callees=callees, unchanged=unchanged, **how)
         if (size := len(pickled.content) + sum(part.size for part in pickled.parts)) > serving.MAX_BYTES:
             raise MalformedError(
                 Reason.TOO_LARGE,
@@ -164,7 +165,6 @@ class JobExecutor(Executor):
                 actual=size,
                 next_step="Send it in parts, or make it a data set.",
             )
-        warn_of_missing(pickled.environment, self._options)
         return pickled
 
 

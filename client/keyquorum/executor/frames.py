@@ -11,9 +11,11 @@ from typing import Any, NamedTuple, NoReturn
 
 from keyquorum.executor import serving
 from keyquorum.executor.pool import AssignedCalls, CallPool, PendingCall, stopped
+from keyquorum.executor.results.failures import refusal
 from keyquorum.executor.results.printed import Printer
-from keyquorum.executor.serving import HEADER, FrameKind
-from keyquorum.executor.snapshots import PickledCall, SampleWarning, SentValue
+from keyquorum.executor.samples import DrawnSamples
+from keyquorum.executor.serving import HEADER, NUMBER, FrameKind
+from keyquorum.executor.snapshots import PickledCall, SentValue, with_needs
 from keyquorum.executor.values import read_error, read_value
 from keyquorum.executor.variables import LARGE_BUFFER, allocate
 from keyquorum.executor.versions import note_differences
@@ -22,8 +24,9 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Unavai
 from keyquorum_runtime.caller.channel import Channel
 from keyquorum_runtime.listeners.tunnel import until_first
 
-_ANSWERS = (FrameKind.VALUE, FrameKind.ERROR, FrameKind.STOPPED)
-_FROM_JOB = (*_ANSWERS, FrameKind.GOODBYE, FrameKind.BEGUN, FrameKind.PRINTED, FrameKind.VERSIONS, FrameKind.BUFFER)
+_ANSWERS = (FrameKind.VALUE, FrameKind.ERROR, FrameKind.STOPPED, FrameKind.REFUSED, FrameKind.WANTED)
+_SHORT = (FrameKind.PRINTED, FrameKind.VERSIONS, FrameKind.REFUSED, FrameKind.WANTED, FrameKind.DRAWN)
+_FROM_JOB = (*_ANSWERS, *_SHORT, FrameKind.GOODBYE, FrameKind.BEGUN, FrameKind.BUFFER)
 _MAX_TEXT = 1 << 20
 """The most bytes in a frame with printed output or versions. Making them printable takes many times their size."""
 
@@ -35,12 +38,14 @@ class _Frame(NamedTuple):
     seconds: float
     buffers: Sequence[memoryview] = ()
     """The large arrays of a value, which have come in frames of their own."""
+    drawn: bytes = b""
+    """The tokens of the random generators that the call has drawn from."""
 
 
 class JobProcessState:
     """What the caller knows about one job's process. It outlasts a channel."""
 
-    def __init__(self, samples: SampleWarning, *, allow_pickle: bool, show_output: bool) -> None:
+    def __init__(self, samples: DrawnSamples, *, allow_pickle: bool, show_output: bool) -> None:
         self.allow_pickle = allow_pickle
         self.printer = Printer() if show_output else None
         self.numbers = itertools.count(1)
@@ -48,13 +53,12 @@ class JobProcessState:
         """The job's list of its libraries."""
         self.unneeded: deque[int] = deque()
         """The parts that the job has, and that no call will need again."""
-        self._samples = samples
+        self.samples = samples
         self._parts: weakref.WeakSet[SentValue] = weakref.WeakSet()
 
     def note_sent(self, part: SentValue) -> None:
         if part not in self._parts:
             self._parts.add(part)
-            self._samples.note(part.generators, part.name)
             weakref.finalize(part, self.unneeded.append, part.number).atexit = False
 
 
@@ -80,14 +84,19 @@ class FrameExchange:
         """Have the job run its initializer, unless it has done so."""
         await self._send(self._frames_of(FrameKind.START, self.first_number, initializer))
 
-    async def started(self) -> BaseException | None:
+    async def started(self, initializer: PickledCall) -> BaseException | None:
         """Read the answer to :meth:`send_start`, which follows the first frame. Returns the initializer's exception."""
         frame = await self._next_answer()
+        if frame.kind == FrameKind.WANTED and not len(frame.content) % NUMBER.size:
+            wanted = {number for (number,) in NUMBER.iter_unpack(frame.content)}
+            parts = with_needs([part for part in initializer.offered if part.number in wanted])
+            await self.send_start(initializer._replace(parts=parts))
+            frame = await self._next_answer()
         if frame.kind == FrameKind.GOODBYE:
             raise UnavailableError(Reason.UNAVAILABLE, "the job has ended, because it was idle")
-        if frame.number != self.first_number:
+        if frame.number != self.first_number or frame.kind == FrameKind.WANTED:
             raise _invalid()
-        return self._outcome(frame)[1] if frame.kind == FrameKind.ERROR else None
+        return self._outcome(frame)[1] if frame.kind in (FrameKind.ERROR, FrameKind.REFUSED) else None
 
     async def serve(self, pool: CallPool, lane: AssignedCalls) -> None:
         """Returns when the job has said that it runs no more calls."""
@@ -149,12 +158,18 @@ class FrameExchange:
             value, error = await asyncio.to_thread(self._outcome, frame)
         else:
             value, error = self._outcome(frame)
+        try:
+            self._job.samples.note(frame.drawn, object())
+        except KeyquorumError as repeated:
+            error = error or repeated
         pool.answered(lane, call, frame.seconds, value, error)
         return True
 
     def _outcome(self, frame: _Frame) -> tuple[Any, BaseException | None]:
         if frame.kind == FrameKind.STOPPED:
             return None, stopped()
+        if frame.kind == FrameKind.REFUSED:
+            return None, refusal(bytes(frame.content))
         if frame.kind == FrameKind.ERROR:
             failure = read_error(bytes(frame.content), allow_pickle=self._job.allow_pickle)
         else:
@@ -168,23 +183,26 @@ class FrameExchange:
     async def _next_answer(self) -> _Frame:
         """The next frame that answers a call or says goodbye."""
         buffers: list[memoryview] = []
+        drawn = b""
         while (frame := await self._read_frame(serving.MAX_BYTES - sum(map(len, buffers)))).kind not in (
             *_ANSWERS,
             FrameKind.GOODBYE,
         ):
             if frame.kind == FrameKind.VERSIONS:
                 self._job.versions = bytes(frame.content)
+            elif frame.kind == FrameKind.DRAWN:
+                drawn = bytes(frame.content)
             elif frame.kind == FrameKind.BUFFER and len(frame.content) >= LARGE_BUFFER:
                 buffers.append(frame.content)
             elif frame.kind != FrameKind.PRINTED:
                 raise _invalid()
             elif self._job.printer is not None:
                 self._job.printer.show(bytes(frame.content), is_error=frame.number == 2)
-        return frame._replace(buffers=buffers) if buffers else frame
+        return frame._replace(buffers=buffers, drawn=drawn) if buffers or drawn else frame
 
     async def _read_frame(self, most: int = serving.MAX_BYTES) -> _Frame:
         kind, number, size, microseconds = HEADER.unpack(await self._read(HEADER.size))
-        if kind not in _FROM_JOB or size > (_MAX_TEXT if kind in (FrameKind.PRINTED, FrameKind.VERSIONS) else most):
+        if kind not in _FROM_JOB or size > (_MAX_TEXT if kind in _SHORT else most):
             raise _invalid()
         return _Frame(kind, number, await self._read(size), microseconds / 1e6)
 
@@ -209,7 +227,7 @@ def _answered_call(lane: AssignedCalls, frame: _Frame) -> PendingCall:
     else:
         candidates = list(itertools.islice(lane.calls, 1))
     for call in candidates:
-        if call.number == frame.number != 0:
+        if call.number == frame.number != 0 and frame.kind != FrameKind.WANTED:
             return call
     raise MalformedError(Reason.MALFORMED, "the job has answered a call that it did not get")
 

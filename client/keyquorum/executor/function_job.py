@@ -15,6 +15,10 @@ import cloudpickle
 
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.arguments import wrong
+from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.profile import Profile
+from keyquorum.jobs.folders.selection.select import SelectionRules, including_all
+from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.submit import resources_of
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum_core.job.manifest import Resources
@@ -24,7 +28,7 @@ Packages = str | Sequence[str] | os.PathLike[str]
 _PROGRAM: Final = (
     *("__init__.py", "program.py", "relay.py", "serving.py", "spawned.py"),
     *("variables.py", "versions.py", "writer.py", "writer_libraries.py"),
-    *("inherited/__init__.py", "inherited/library_settings.py"),
+    *(f"inherited/{path.name}" for path in sorted(Path(__file__).with_name("inherited").glob("*.py"))),
 )
 _RESOURCES: Final = frozenset(each.name for each in fields(Resources))
 _OPTIONS: Final = frozenset(inspect.signature(AsyncClient.submit).parameters) - {
@@ -55,6 +59,16 @@ class FunctionJob:
         options["resources"] = resources_of(members, resources_of(given.get("resources"), defaults) or defaults)
         return FunctionJob([packages] if isinstance(packages, str) else packages, allow_pickle, options)
 
+    @property
+    def variables(self) -> frozenset[str]:
+        """The names of the environment variables that the options give the job."""
+        return frozenset((*(self.options.get("env") or ()), *(self.options.get("secrets") or ())))
+
+    def selection(self, profile: Profile) -> SelectionRules:
+        """The rules for the files of ``modules``."""
+        given = JobSettings().amended({name: self.options.get(name) for name in ("include", "exclude")})
+        return SelectionRules(include=given.include, exclude=given.exclude, own_keys=OwnKeys.of(profile))
+
     async def submit(
         self, client: AsyncClient, files: Mapping[str, bytes], entrypoint: Sequence[str], name: str, **more: Any
     ) -> SubmittedJob:
@@ -64,6 +78,8 @@ class FunctionJob:
             raise wrong("classification", "an argument, or KEYQUORUM_CLASSIFICATION", None)
         options["key"] = options.get("key") or os.environ.get("KEYQUORUM_KEY") or await _only_key(client)
         options.setdefault("name", name)
+        # The files of `modules` are selected already, and the caller has chosen the call's arguments.
+        options |= {"include": including_all(files), "exclude": None}
         with tempfile.TemporaryDirectory(prefix="keyquorum-function-") as temporary:
             folder = Path(temporary)
             await asyncio.to_thread(_write, folder, files)

@@ -26,7 +26,8 @@ from keyquorum.executor.function_job import FunctionJob, Packages, program_files
 from keyquorum.executor.pool import CallPool, PendingCall
 from keyquorum.executor.program import PYTHON
 from keyquorum.executor.results.printed import shows_output
-from keyquorum.executor.snapshots import PickledCall, SampleWarning
+from keyquorum.executor.samples import DrawnSamples
+from keyquorum.executor.snapshots import PickledCall
 from keyquorum.executor.warm_job import WarmJob
 from keyquorum.jobs.channel import ChannelDialer
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
@@ -104,7 +105,7 @@ class JobGroup:
         self._files = files
         self._first_initializer = first_initializer
         self._initializer = initializer
-        self._samples = SampleWarning()
+        self._samples = DrawnSamples()
         self._room = threading.Condition()
         """It guards the three values below."""
         self._calls = 0
@@ -184,7 +185,6 @@ class JobGroup:
     # -- on the client's event loop -----------------------------------------------------------------------------------
 
     def _add(self, call: PendingCall) -> None:
-        self._samples.note(call.pickled.generators, "the function or an argument")
         self._pool.add(call)
         if self._ended.is_set():
             self._pool.fail_waiting(_stopped)

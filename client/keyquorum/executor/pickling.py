@@ -19,6 +19,7 @@ import cloudpickle
 
 from keyquorum._sync_methods import SyncMethods
 from keyquorum.aio import AsyncClient
+from keyquorum.executor.inherited.module_variables import shared_name
 from keyquorum.executor.project import is_installed
 from keyquorum.executor.values import SENT_CLASSES
 from keyquorum.executor.writer import CodePickler
@@ -39,6 +40,8 @@ class CallPickler(CodePickler):
             return operator.getitem, ([value.local], 0)
         if isinstance(value, SyncMethods | AsyncClient):
             raise pickle.PicklingError("a keyquorum client")
+        if name := shared_name(value):
+            return getattr, (sys.modules[name[0]], name[1])
         # cloudpickle knows only plain modules, but `torch.backends.cudnn` and lazy packages have classes of their own.
         if isinstance(value, ModuleType) and type(value) is not ModuleType and sys.modules.get(value.__name__) is value:
             return importlib.import_module, (value.__name__,)

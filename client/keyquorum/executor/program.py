@@ -15,14 +15,18 @@ import traceback
 from pathlib import Path
 from typing import Any, NoReturn
 
-from .variables import load_only_call
+from . import variables
+from .inherited import SettingError, comparison, environment, generators
+from .inherited.library_settings import apply_settings
 from .versions import imported_versions
-from .writer import ValuePickler, describe_error
+from .writer import describe_error, write_value
 
 CALL = "call.pickle"
 VALUE = "value.pickle"
 ERROR = "error.pickle"
 VERSIONS = "versions.json"
+REFUSAL = "refusal.txt"
+DRAWN = "drawn"
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 _ADD_PACKAGE = "Name it in `packages`, or in `modules` if it is your own code.\n"
 
@@ -33,6 +37,26 @@ Invocation = tuple[Any, tuple[Any, ...], dict[str, Any]]
 def require_python(version: str) -> None:
     if version != PYTHON:
         sys.exit(f"The function is for Python {version}. Call it from Python {PYTHON}, which the worker has.")
+
+
+def run(content: bytes, *, is_last: bool = False, may_ask: bool = False) -> Any:
+    """Gives this process the caller's settings and variables, and runs the call.
+
+    Raises the call's exception, and those of :func:`comparison.compare`."""
+    surroundings, offers, settings, snapshots, *invocation = pickle.loads(content)  # noqa: S301 - from the job's owner
+    try:
+        environment.enter(surroundings, variables.load_part, variables.is_from_caller)
+        for part in offers:
+            comparison.compare(part, may_ask=may_ask)
+        apply_settings(settings)
+        variables.take_over_all(snapshots, comparison.are_equal, is_last=is_last)
+        loaded = variables.load_invocation(*invocation)
+        if is_last:
+            variables.forget_all_parts()
+        return call(*loaded)
+    finally:
+        environment.require_none_missed()
+        comparison.require_all_compared()
 
 
 def call(function: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
@@ -78,23 +102,30 @@ def _end_forked_process(error: BaseException) -> NoReturn:
     os._exit(1)
 
 
-def _read_call() -> Any:
+def _read_call() -> bytes:
     with Path(CALL).open("rb") as file:
-        return load_only_call(*pickle.load(file))  # noqa: S301 - from the job's owner
+        content, parts = pickle.load(file)  # noqa: S301 - from the job's owner
+    while parts:
+        variables.keep_part(*parts.popitem())
+    return bytes(content)
 
 
 def main() -> None:
     require_python(sys.argv[1])
     output = Path(os.environ["KEYQUORUM_OUTPUT"])
     try:
-        value = call(*_read_call())
+        value = run(_read_call(), is_last=True)
+        (output / DRAWN).write_bytes(generators.take_drawn())
+    except SettingError as error:
+        (output / REFUSAL).write_text(str(error), "utf-8")
+        raise
     except Exception as error:
         (output / ERROR).write_bytes(describe(error))
         raise
     finally:
         (output / VERSIONS).write_bytes(imported_versions())
     with (output / VALUE).open("wb") as file:
-        ValuePickler(file).dump(value)
+        file.writelines(write_value(value)[0])
 
 
 if __name__ == "__main__":

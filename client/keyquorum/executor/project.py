@@ -10,32 +10,41 @@ import inspect
 import os
 import sys
 import sysconfig
-from collections.abc import Iterator
+from collections.abc import Collection, Container, Iterator, Sequence
 from contextlib import suppress
-from importlib.machinery import SourceFileLoader
+from dataclasses import replace
+from importlib.machinery import SourceFileLoader, all_suffixes
 from pathlib import Path
 from types import CodeType, ModuleType
-from typing import Any, Final
+from typing import Final
 
-from keyquorum.cluster.arguments import wrong
-from keyquorum.executor.inherited.environment import names_read_by
-from keyquorum.executor.inherited.module_state import InitialValues
-from keyquorum_core.errors import Reason, StateError
+from keyquorum.cluster.arguments import words, wrong
+from keyquorum.executor.inherited.environment import Environment, local_time_zone
+from keyquorum.jobs.folders.selection.select import FileSelection, LeftOut, SelectionRules, select_files
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_runtime.disk.files import read_bytes
 
 _MAX_FILE: Final = 256 << 20
 _STANDARD_LIBRARY: Final = Path(sysconfig.get_path("stdlib"))
-_IMMUTABLE: Final = (type(None), int, float, complex, str, bytes, tuple, frozenset)
 _EXPECTED: Final = "a list of imported top-level modules or packages with Python files"
-_initial_values = functools.lru_cache(maxsize=256)(InitialValues)
 
 
 class Project:
-    """The files of ``modules``, as they are now. Raises :class:`MalformedError`."""
+    """The files of ``modules``, as they are now. ``given`` are the environment variables that the job's options set.
 
-    def __init__(self, modules: object = ()) -> None:
+    Raises :class:`MalformedError`, and :class:`RefusedError` for files that may not be sent."""
+
+    def __init__(
+        self,
+        modules: object = (),
+        per_machine: object = (),
+        given: Collection[str] = (),
+        rules: SelectionRules | None = None,
+    ) -> None:
+        self.per_machine = check_per_machine(per_machine)
+        self._given = given
         modules = check_modules(modules)
-        paths = {name: path for module in modules for name, path in _paths_of(module)}
+        paths = _paths_of(modules, replace(rules or SelectionRules(), follows_links=True))
         self.names = frozenset(module.__name__ for module in modules)
         self._data_files = {name: (path, _stamp(path)) for name, path in paths.items() if not name.endswith(".py")}
         self.files = {name: read_bytes(path, f"the project's file {name}", _MAX_FILE) for name, path in paths.items()}
@@ -46,11 +55,11 @@ class Project:
             if name.endswith(".py")
         }
         self.paths_in_job = {str(path): name for name, path in paths.items()}
-        self._checked: dict[str, tuple[object, InitialValues]] = {}
-        """For each imported module: its spec, which a reload replaces, and the literal values in its file."""
-        self._changed: dict[tuple[Any, str], None] = {}
-        self.environment: set[str] = set()
-        """The environment variables that the imported modules read."""
+        roots = {path.parents[name.count("/")] for name, path in paths.items()}
+        self.roots = frozenset(path.as_posix() for root in roots for path in (root, root.resolve()))
+        """The folders that stand for the job's folder."""
+        self._checked: dict[str, object] = {}
+        """For each imported module: its spec, which a reload replaces."""
 
     def is_missing(self, name: str | None) -> bool:
         """Whether a job cannot import this module, so that its functions travel with their code."""
@@ -59,29 +68,32 @@ class Project:
             return True
         return not is_installed(module) and module.__name__.partition(".")[0] not in self.names
 
-    def changed_variables(self) -> list[tuple[Any, str]]:
-        """The variables that the caller has changed since their import, each with its module or class.
-
-        Raises :class:`StateError` if an imported module has other code than its file, or if a data file has changed."""
+    def imported(self) -> list[ModuleType]:
+        """Raises :class:`StateError` if a module has other code than its file, or if a data file has changed."""
         self._require_same_data()
+        modules = []
         for name, (path, source) in self._sources.items():
             if (module := sys.modules.get(name)) is None:
                 continue
-            if name not in self._checked or self._checked[name][0] is not module.__spec__:
+            if name not in self._checked or self._checked[name] is not module.__spec__:
                 _require_same_code(module, path, source)
-                self._checked[name] = module.__spec__, _initial_values(source)
-                self.environment |= names_read_by(compile(source, path, "exec", dont_inherit=True))
-            for holder, variable in self._checked[name][1].changed_in(module, self._changed):
-                self._changed[holder, variable] = None
-                self._changed |= dict.fromkeys(self._aliases_of(vars(holder)[variable]))
-        return list(self._changed)
+                self._checked[name] = module.__spec__
+            if not any(f"{name}.".startswith(f"{entry}.") for entry in self.per_machine):
+                modules.append(module)
+        return modules
 
-    def _aliases_of(self, value: object) -> Iterator[tuple[ModuleType, str]]:
-        """After ``from config import OPTIONS``, the importing module has to get the changed object too."""
-        if isinstance(value, _IMMUTABLE):
-            return
-        for module in filter(None, map(sys.modules.get, self._sources)):
-            yield from ((module, name) for name, other in list(vars(module).items()) if other is value)
+    def environment(self) -> Environment:
+        at_home = {
+            name: value if self.mentions(name, value) else None
+            for name, value in os.environ.items()
+            if not (name in self._given or name in self.per_machine or name.startswith("KEYQUORUM_"))
+        }
+        is_own = "TZ" in self._given or "TZ" in self.per_machine
+        return Environment(at_home, None if is_own else local_time_zone(), self.names)
+
+    def mentions(self, *texts: str) -> bool:
+        """Whether one of the source files contains all these texts."""
+        return any(all(os.fsencode(text) in source for text in texts) for _, source in self._sources.values())
 
     def _require_same_data(self) -> None:
         for name, (path, stamp) in self._data_files.items():
@@ -104,6 +116,14 @@ def check_modules(modules: object) -> list[ModuleType]:
         if not isinstance(module, ModuleType) or "." in module.__name__:
             raise wrong("modules", _EXPECTED, module)
     return list(modules)
+
+
+def check_per_machine(per_machine: object) -> frozenset[str]:
+    names = frozenset(words(per_machine, "per_machine") or ())
+    for name in names:
+        if not all(map(str.isidentifier, name.split("."))):
+            raise wrong("per_machine", "a list of names of variables or modules, such as DEVICE or lab.cache", name)
+    return names
 
 
 def _stamp(path: Path) -> tuple[int, int] | None:
@@ -129,25 +149,39 @@ def is_installed(module: ModuleType) -> bool:
     return False
 
 
-def _paths_of(module: ModuleType) -> Iterator[tuple[str, Path]]:
-    """As in a job's folder, hidden files such as ``.env`` stay at home."""
+def _paths_of(modules: Sequence[ModuleType], rules: SelectionRules) -> dict[str, Path]:
+    """The files that are sent, by their names in the job's folder."""
+    paths: dict[str, Path] = {}
+    left_out: list[LeftOut] = []
+    for module in modules:
+        for root, name in _roots_of(module):
+            selection = select_files(root, rules, name)
+            paths |= {file.name: root.joinpath(*file.name.split("/")[1:]) for file in selection.sent}
+            left_out += selection.left_out
+    _require_imported_sent(left_out, paths)
+    FileSelection((), tuple(left_out)).report("The option `include` sends them")
+    return paths
+
+
+def _roots_of(module: ModuleType) -> list[tuple[Path, str]]:
     if hasattr(module, "__path__"):
-        for folder in reversed(list(module.__path__)):
-            yield from _paths_in(Path(folder), module.__name__, ())
-    elif (path := Path(getattr(module, "__file__", None) or "")).suffix == ".py":
-        yield f"{module.__name__}.py", path
-    else:
-        raise wrong("modules", _EXPECTED, module)
+        return [(Path(folder), module.__name__) for folder in reversed(list(module.__path__))]
+    if (path := Path(getattr(module, "__file__", None) or "")).suffix == ".py":
+        return [(path, f"{module.__name__}.py")]
+    raise wrong("modules", _EXPECTED, module)
 
 
-def _paths_in(folder: Path, prefix: str, parents: tuple[Path, ...]) -> Iterator[tuple[str, Path]]:
-    if folder.resolve() in parents:  # a link to a folder above
-        return
-    for path in sorted(folder.glob("[!.]*")):
-        if path.is_file():
-            yield f"{prefix}/{path.name}", path
-        elif path.is_dir() and path.name != "__pycache__":
-            yield from _paths_in(path, f"{prefix}/{path.name}", (*parents, folder.resolve()))
+def _require_imported_sent(left_out: Sequence[LeftOut], sent: Container[str]) -> None:
+    """A package can treat a module as optional, so the job would silently compute without it."""
+    for entry in left_out:
+        name = entry.name.removesuffix("/").partition(".")[0]
+        is_module = entry.name.endswith(("/", *all_suffixes())) and name.replace("/", ".") in sys.modules
+        if is_module and not any(file in sent for file in (f"{name}.py", f"{name}/__init__.py")):
+            raise RefusedError(
+                Reason.BUNDLE,
+                f"you have imported {entry.name}, but it would not be sent: {entry.reason}",
+                next_step=f"If it may leave this machine, pass include=[{entry.name!r}], and do not exclude it.",
+            )
 
 
 def _require_same_code(module: ModuleType, path: Path, source: bytes) -> None:

@@ -200,7 +200,7 @@ class _Relay:
         except EOFError:
             self._check_child(0)
             return
-        if any(frame.kind not in (FrameKind.VERSIONS, FrameKind.BUFFER) for frame in frames):
+        if any(frame.kind not in (FrameKind.VERSIONS, FrameKind.BUFFER, FrameKind.DRAWN) for frame in frames):
             self._is_running = False
             self._kill_at = None
             self._drain_output()

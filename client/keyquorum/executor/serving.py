@@ -8,20 +8,20 @@ from __future__ import annotations
 import enum
 import mmap
 import os
-import pickle
 import signal
 import struct
 import sys
 import time
 from collections import deque
 from contextlib import suppress
-from types import SimpleNamespace
 from typing import Any
 
 from . import variables
-from .program import call, describe
+from .inherited import SettingError, generators
+from .inherited.comparison import PartsWantedError
+from .program import describe, run
 from .versions import imported_versions
-from .writer import ValuePickler
+from .writer import write_value
 
 HEADER = struct.Struct(">BQQQ")
 """A frame's kind, its number, the size of its content, and in an answer the microseconds that the call took."""
@@ -47,6 +47,9 @@ class FrameKind(enum.IntEnum):
     PRINTED = 12
     VERSIONS = 13
     BUFFER = 14
+    WANTED = 15
+    REFUSED = 16
+    DRAWN = 17
 
 
 Frame = tuple[FrameKind, list[Any]]
@@ -55,17 +58,7 @@ Frame = tuple[FrameKind, list[Any]]
 
 def _value_frames(value: object) -> list[Frame]:
     """A frame for each large array, and then one with the pickle. They share their memory with the value."""
-    pieces: list[memoryview] = []
-    buffers: list[memoryview] = []
-
-    def stays_in_pickle(buffer: pickle.PickleBuffer) -> bool:
-        if len(view := buffer.raw()) < variables.LARGE_BUFFER:
-            return True
-        buffers.append(view)
-        return False
-
-    file = SimpleNamespace(write=lambda data: pieces.append(pickle.PickleBuffer(data).raw()))
-    ValuePickler(file, stays_in_pickle).dump(value)
+    pieces, buffers = write_value(value, variables.LARGE_BUFFER)
     if (size := sum(map(len, pieces + buffers))) > MAX_BYTES:
         raise OverflowError(f"the return value has {size} bytes, and the limit is {MAX_BYTES}. Return it in parts")
     return [*((FrameKind.BUFFER, [buffer]) for buffer in buffers), (FrameKind.VALUE, pieces)]
@@ -98,10 +91,13 @@ class CallServer:
 
     def _run(self, kind: int, number: int, content: bytes) -> None:
         began = time.perf_counter()
-        if kind == FrameKind.CALL:
-            answer = self._answer(number, content)
-        else:  # after a lost connection, the initializer has run already
-            answer = self._started = self._started or self._answer(number, content)
+        # After a lost connection, the initializer has run already.
+        answer = (kind == FrameKind.START and self._started) or self._answer(number, content, kind)
+        drawn = generators.take_drawn()  # an initializer that changes a generator gives it a seed
+        if kind == FrameKind.START and answer[0][0] != FrameKind.WANTED:
+            self._started = answer
+        elif drawn:
+            answer.insert(0, (FrameKind.DRAWN, [drawn]))
         seconds = time.perf_counter() - began
         for stream in (sys.stdout, sys.stderr):
             with suppress(Exception):  # the call can have closed or replaced it
@@ -115,14 +111,18 @@ class CallServer:
         for frame in answer:
             self._send(frame, number, seconds)
 
-    def _answer(self, number: int, content: bytes) -> list[Frame]:
+    def _answer(self, number: int, content: bytes, kind: int) -> list[Frame]:
         try:
             try:
                 self._running = number
                 self.interrupt()
-                return _value_frames(call(*variables.load_call(content)))
+                return _value_frames(run(content, may_ask=kind == FrameKind.START))
             finally:
                 self._running = 0
+        except PartsWantedError as wanted:
+            return [(FrameKind.WANTED, list(map(NUMBER.pack, wanted.args)))]
+        except SettingError as error:
+            return [(FrameKind.REFUSED, [str(error).encode(errors="replace")])]
         except BaseException as error:
             return [(FrameKind.STOPPED, []) if self._is_stopped(number) else (FrameKind.ERROR, [describe(error)])]
 

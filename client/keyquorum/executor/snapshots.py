@@ -9,9 +9,10 @@ Invariant: a snapshot refers to an object only if a variable that contains this 
 from __future__ import annotations
 
 import functools
+import importlib
 import inspect
 import itertools
-import logging
+import os
 import pickle
 import sys
 from collections import OrderedDict
@@ -23,23 +24,21 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from keyquorum.executor import variables
-from keyquorum.executor.inherited.environment import names_read_by
+from keyquorum.executor.inherited import generators
 from keyquorum.executor.inherited.library_settings import Settings, changed_settings
+from keyquorum.executor.inherited.module_variables import CACHED, Address, top_level
+from keyquorum.executor.module_values import ModuleNamespace, ModuleValues, cannot_travel
+from keyquorum.executor.offers import OfferedSnapshot, offers_of
 from keyquorum.executor.pickling import CallPickler, RunsAsJob, global_names, is_sent_by_value, pickling
 from keyquorum.executor.project import Project
+from keyquorum.executor.samples import token_of
 from keyquorum.executor.variables import Place
-from keyquorum_core.cache import Cache
+from keyquorum_core.errors import MalformedError
 from keyquorum_core.job.file_hash import FileHash
 
-_LOG = logging.getLogger("keyquorum")
 _LARGE: Final = 32 << 10
 """A piece of this size in the pickle of a call's arguments becomes a part."""
 _NEVER_SHARED: Final = (str, bytes, tuple, frozenset, type, ModuleType, CodeType, BuiltinFunctionType, Enum)
-_GENERATORS: Final = {
-    "random": ("Random",),
-    "numpy.random": ("BitGenerator",),
-    "torch": ("Generator",),
-}
 
 
 @dataclass(eq=False)
@@ -50,9 +49,6 @@ class SentValue:
     pieces: Sequence[bytes | memoryview] = field(repr=False)
     needs: tuple[SentValue, ...] = ()
     """The snapshots that this one refers to."""
-    generators: frozenset[str] = frozenset()
-    """The digests of the states of its random generators."""
-    name: str = "an argument"
 
     @property
     def size(self) -> int:
@@ -65,32 +61,8 @@ class PickledCall(NamedTuple):
     """All that a job needs to load the call."""
     size: int
     """The bytes that this call has added to the caller's memory."""
-    generators: frozenset[str] = frozenset()
-    """The digests of the states of the random generators in its function and arguments."""
-    environment: frozenset[str] = frozenset()
-    """The environment variables that its code reads."""
-
-
-class SampleWarning:
-    """Warns once if two copies of a random generator leave with the same state."""
-
-    def __init__(self) -> None:
-        self._seen: Cache[str, bool] = Cache(4096)
-        self._has_warned = False
-
-    def note(self, generators: frozenset[str], holder: str) -> None:
-        for state in generators:
-            if self._seen.get(state, False) and not self._has_warned:
-                self._has_warned = True
-                _LOG.warning(
-                    "warning: %s contains a random generator that was sent with the same state before, so its samples"
-                    " repeat. Give each call a seed of its own, or create the generator in the job",
-                    holder,
-                )
-            self._seen[state] = True
-
-
-_GLOBAL_SAMPLES = SampleWarning()
+    offered: Sequence[SentValue] = ()
+    """The values in ``modules``, which a job can ask for."""
 
 
 class _Reference(NamedTuple):
@@ -112,13 +84,11 @@ class _Uses:
     """The modules that travel as objects, with all their variables."""
     imported: set[str] = field(default_factory=set)
     """The modules that the job has to import."""
-    environment: set[str] = field(default_factory=set)
 
     def add(self, other: _Uses) -> None:
         self.places |= other.places
         self.classes |= other.classes
         self.modules |= other.modules
-        self.environment |= other.environment
 
 
 @dataclass(slots=True)
@@ -153,18 +123,17 @@ class _Reduced:
 class _Pickler(CallPickler):
     """Leaves out global and class variables, and notes them in ``uses``."""
 
-    def __init__(self, file: Any, buffer_callback: Callable[[Any], bool] | None = None) -> None:
+    def __init__(self, file: Any, project: Project, buffer_callback: Callable[[Any], bool] | None = None) -> None:
         super().__init__(file, buffer_callback=buffer_callback)
         self.uses = _Uses()
-        self.generators: list[object] = []
-        self._generator_types = tuple(
-            getattr(sys.modules.get(module), name, ()) for module, names in _GENERATORS.items() for name in names
-        )
+        self.generator_types = generators.generator_types()
+        self._project = project
 
     def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, self._generator_types):
-            self.generators.append(value)
-        if isinstance(value, variables.CACHED) and is_sent_by_value(value.__module__):
+        if isinstance(value, self.generator_types) and len(reduced := value.__reduce__()) == 3:
+            sent = reduced[2], token_of(value), isinstance(self, _SnapshotPickler)
+            return *reduced[:2], sent, None, None, generators.restore
+        if isinstance(value, CACHED) and is_sent_by_value(value.__module__):
             return variables.cached, (value.__wrapped__, value.cache_parameters())
         if type(value) is object:
             return variables.sentinel, (id(value),)
@@ -192,8 +161,11 @@ class _Pickler(CallPickler):
         return module
 
     def _without_globals(self, function: FunctionType, make: Any, arguments: Any, state: Any, *rest: Any) -> Any:
-        module = self.note(function.__globals__, global_names(function.__code__))
-        self.uses.environment |= names_read_by(function.__code__)
+        namespace = function.__globals__
+        if top_level(namespace) in self._project.names and not is_sent_by_value(namespace["__name__"]):
+            module = _Reduced(importlib.import_module, namespace["__name__"])
+        else:
+            module = self.note(namespace, global_names(function.__code__))
         # Two functions can share a variable of the function that has defined them, so the cells travel as they are.
         arguments = function.__code__, _Reduced(vars, module), *arguments[2:4], function.__closure__
         return make, arguments, (state[0], state[1] | {"__globals__": {}, "__closure__": None}), *rest
@@ -209,7 +181,7 @@ class _Pickler(CallPickler):
 class _CallPickler(_Pickler):
     def reducer_override(self, value: Any) -> Any:
         """A function that its module knows by name is a variable, as it is for the standard library's executors."""
-        if isinstance(value, FunctionType | variables.CACHED) and is_sent_by_value(value.__module__):
+        if isinstance(value, FunctionType | CACHED) and is_sent_by_value(value.__module__):
             name = getattr(value, "__qualname__", "")
             # A script that a profiler runs is in no module.
             for namespace in (
@@ -224,13 +196,15 @@ class _CallPickler(_Pickler):
 class _SnapshotPickler(_Pickler):
     """``contained`` has the ids of all objects in the variable, and ``holder_of`` finds an object in another one."""
 
-    def __init__(self, file: Any, contained: Collection[int], holder_of: Callable[[int], _Variable | None]) -> None:
+    def __init__(
+        self, file: Any, project: Project, contained: Collection[int], holder_of: Callable[[int], _Variable | None]
+    ) -> None:
         self._contained = contained
         self._holder_of = holder_of
         self.needs: dict[SentValue, _Variable] = {}
         self.shared_owners: dict[int, Any] = {}
         self.missing_owners: dict[int, Any] = {}
-        super().__init__(file)
+        super().__init__(file, project)
 
     def persistent_id(self, value: object) -> tuple[int, int] | None:
         if (other := self._holder_of(id(value))) is None:
@@ -269,6 +243,12 @@ class ValueSnapshots:
         """The snapshots that have been compared with their variables for the present call."""
         self._settings: Settings = {}
         self._added_bytes = 0
+        self._with_copied_views: dict[Place, _Variable] = {}
+        self.modules = ModuleValues(project)
+        self._modules_read_for: set[SentValue] | None = None
+        self._offers: list[SentValue] = []
+        self._offered: list[SentValue] = []
+        self._environment: tuple[object, SentValue] | None = None
 
     def pickle(
         self,
@@ -278,8 +258,11 @@ class ValueSnapshots:
         *,
         callees: Collection[Callable[..., Any]] = (),
         unchanged: set[SentValue] | None = None,
+        is_initializer: bool = False,
+        may_repeat_samples: bool = False,
     ) -> PickledCall:
-        """``callees`` are the caller's functions, if ``function`` only runs them.
+        """``callees`` are the caller's functions, if ``function`` only runs them. A job can ask for the values that it
+        lacks only before its initializer.
 
         Calls with the same set ``unchanged`` read each variable only once. Raises :class:`MalformedError`, and
         :class:`StateError` if the project's files are not what the caller runs."""
@@ -295,12 +278,17 @@ class ValueSnapshots:
         with pickling(callees or [function], self._project.names):
             self._unchanged = set() if unchanged is None else unchanged
             self._added_bytes = 0
+            if self._project.names and (unchanged is None or unchanged is not self._modules_read_for):
+                self._offer_new_modules(can_be_asked=is_initializer)
+                self._modules_read_for = unchanged
             pickler = _CallPickler(
-                SimpleNamespace(write=lambda data: pieces.append(self._piece(data))), stays_in_pickle
+                SimpleNamespace(write=lambda data: pieces.append(self._piece(data))), self._project, stays_in_pickle
             )
+            if may_repeat_samples:
+                pickler.generator_types = ()
+            for address in self.modules.changed:
+                pickler.uses.places[address[:-1], address[-1]] = address[:-1], ModuleNamespace(address[:-1])
             pickler.dump((function, arguments, keywords))
-            for holder, name in self._project.changed_variables():
-                pickler.uses.places[holder, name] = holder, vars(holder)
             classes: set[type] = set()
             while True:  # a new snapshot of an array outdates those of its views
                 used = list(self._used(pickler.uses, pickler, set(), classes))
@@ -308,18 +296,49 @@ class ValueSnapshots:
                 if len(snapshots) == len(used):
                     break
             added_bytes = self._added_bytes
-            settings = self._settings = changed_settings(self._settings)
+            settings = self._settings = changed_settings(self._settings, self._project.per_machine)
             self._unchanged = set()
+            inherited = [self._environment_part(), *self._offers]
         layout = [piece.number if isinstance(piece, SentValue) else piece for piece in pieces]
-        numbers = [part.number for part in snapshots], layout, [part.number for part in buffers]
-        content = pickle.dumps((*numbers, len(classes), settings))
-        parts = _with_needs(snapshots + buffers + [piece for piece in pieces if isinstance(piece, SentValue)])
+        numbers = [part.number for part in snapshots], layout, [part.number for part in buffers], len(classes)
+        content = pickle.dumps((inherited[0].number, [part.number for part in inherited[1:]], settings, *numbers))
+        parts = with_needs(
+            inherited + snapshots + buffers + [piece for piece in pieces if isinstance(piece, SentValue)]
+        )
         pieces.clear()  # the pickler is in a reference cycle, and must not keep the parts alive
         buffers.clear()
-        environment = frozenset().union(
-            self._project.environment, pickler.uses.environment, *(variable.uses.environment for variable in used)
-        )
-        return PickledCall(content, parts, len(content) + added_bytes, _states(pickler.generators), environment)
+        return PickledCall(content, parts, len(content) + added_bytes, self._offered)
+
+    def _environment_part(self) -> SentValue:
+        present = os.environ._data  # type: ignore[attr-defined]  # decoding every variable would slow each call down
+        if self._environment is None or self._environment[0] != present:
+            part = SentValue(next(self._numbers), [pickle.dumps(self._project.environment())])
+            self._environment = dict(present), part
+        return self._environment[1]
+
+    def _offer_new_modules(self, *, can_be_asked: bool) -> None:
+        if modules := self.modules.update():
+            offers = offers_of(self.modules, modules, self._offered_snapshot, can_be_asked=can_be_asked)
+            self._offers.append(SentValue(next(self._numbers), [pickle.dumps(offers)]))
+            places = ((address[:-1], address[-1]) for address, offer in offers.variables.items() if offer.part)
+            self._offered += filter(None, (self._variables[place].part for place in places if can_be_asked))
+
+    def _offered_snapshot(self, address: Address) -> OfferedSnapshot | None:
+        """None if the value cannot travel by itself. One with code from the caller's script joins every call."""
+        try:
+            variable = self._current((address[:-1], address[-1]), address[:-1], ModuleNamespace(address[:-1]))
+        except MalformedError:
+            return None
+        uses = variable.uses
+        homes = [namespace.get("__name__") for place, (_, namespace) in uses.places.items() if type(place[0]) is int]
+        homes += [kind.__module__ for kind in uses.classes]
+        if uses.modules or any(home in sys.modules and self._project.is_missing(home) for home in homes):
+            self.modules.send_always(address)
+        if homes or variable.part is None:
+            return None
+        root = variable.objects.get(id(variable.value))
+        reference = None if root is None else (root.part.number, root.position)
+        return OfferedSnapshot(variable.part.number, variable.identity, reference, variable.part.pieces)
 
     def _piece(self, data: Any) -> bytes | SentValue:
         view = pickle.PickleBuffer(data).raw()
@@ -365,7 +384,12 @@ class ValueSnapshots:
         if variable is None or variable.value is not value:
             variable = self._variables[place] = _Variable(value, next(self._numbers), holder, namespace)
         if not self._is_unchanged(place):
-            self._take_snapshot(place, variable)
+            try:
+                self._take_snapshot(place, variable)
+            except Exception as error:
+                if type(holder) is tuple:
+                    raise cannot_travel((*holder, place[1])) from error
+                raise
         return variable
 
     def _is_unchanged(self, place: Place) -> bool:
@@ -401,6 +425,7 @@ class ValueSnapshots:
         variable.objects = {}
         variable.shared_owners = {}
         variable.missing_owners = {}
+        self._with_copied_views.pop(place, None)
 
     def _holder_of(self, address: int) -> _Variable | None:
         if address not in self._holders:
@@ -424,7 +449,7 @@ class ValueSnapshots:
         }
         pieces: list[bytes] = []
         pickler = _SnapshotPickler(
-            SimpleNamespace(write=lambda data: pieces.append(_copy(data))), contained, self._holder_of
+            SimpleNamespace(write=lambda data: pieces.append(_copy(data))), self._project, contained, self._holder_of
         )
         pickler.dump(((variable.holder, place[1]), variable.identity, variable.value))
         variable.shared_owners = pickler.shared_owners
@@ -432,8 +457,7 @@ class ValueSnapshots:
         if variable.shared_owners:
             variable.digest, memo = self._walk(variable)
             contained = memo.copy()
-        name = f"the variable `{place[1]}`"
-        part = SentValue(next(self._numbers), pieces, tuple(pickler.needs), _states(pickler.generators), name)
+        part = SentValue(next(self._numbers), pieces, tuple(pickler.needs))
         written = pickler.memo.copy()
         for address, (_, value) in contained.items():
             if not self._can_be_shared(value):
@@ -455,29 +479,14 @@ class ValueSnapshots:
         self._unchanged.add(part)
         for address in variable.objects:
             self._holders.setdefault(address, {})[place] = variable
-        for other_place, other in self._variables.items():
+        if variable.missing_owners:
+            self._with_copied_views[place] = variable
+        for other_place, other in list(self._with_copied_views.items()):
             if other is not variable and not other.missing_owners.keys().isdisjoint(variable.objects):
                 self._outdate(other_place)
 
 
-def seeded_states() -> dict[str, object]:
-    """The states of NumPy's and PyTorch's global generators, if the caller has given them a seed.
-
-    They are built-in values, because a job need not have these libraries."""
-    states: dict[str, object] = {}
-    numpy_random, torch = sys.modules.get("numpy.random"), sys.modules.get("torch")
-    source = getattr(numpy_random, "get_bit_generator", lambda: None)()
-    # `numpy.random.seed` removes the seed sequence.
-    if numpy_random is not None and type(source).__name__ == "MT19937" and getattr(source, "seed_seq", True) is None:
-        name, key, *position = numpy_random.get_state()
-        states["numpy"] = name, key.tolist(), *position
-    if torch is not None and torch.initial_seed() < 1 << 32:  # its own seeds have more bits
-        states["torch"] = torch.initial_seed(), torch.get_rng_state().tolist()
-    _GLOBAL_SAMPLES.note(_states(list(states.values())), "the first job of this executor")
-    return states
-
-
-def _with_needs(parts: list[SentValue]) -> list[SentValue]:
+def with_needs(parts: list[SentValue]) -> list[SentValue]:
     found: dict[SentValue, None] = {}
     while parts:
         if (part := parts.pop()) not in found:
@@ -495,12 +504,6 @@ def _digest(data: bytes | memoryview) -> str:
     digest = FileHash(blake3=True)
     digest.update(data)
     return digest.digest()
-
-
-def _states(generators: list[Any]) -> frozenset[str]:
-    """The pickle of a generator of PyTorch has a memory address, so it is no use here."""
-    states = (source.get_state().tolist() if hasattr(source, "get_state") else source for source in generators)
-    return frozenset(_digest(pickle.dumps(state)) for state in states)
 
 
 def _reduce_cell(cell: CellType) -> tuple[Any, ...]:

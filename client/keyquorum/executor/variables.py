@@ -24,12 +24,12 @@ from typing import Any, NamedTuple
 
 import cloudpickle
 
-from .inherited.library_settings import apply_settings
+from .inherited import SettingError
+from .inherited.module_variables import CACHED, Absent, holder_at, read, shared_name, write
 
 Place = tuple[Any, str]
-"""The module or class that has a variable, and the variable's name."""
+"""The module or class that has a variable, and the variable's name. In ``modules``, an address stands for the first."""
 
-CACHED: type[Any] = type(functools.cache(abs))
 LARGE_BUFFER = 4 << 20
 """From this size on, an array's memory travels beside the pickle, and is not copied out of it."""
 _UNCHANGEABLE = (type(None), int, float, complex, str, bytes, ModuleType, type, CACHED)
@@ -59,6 +59,10 @@ _modules: dict[str, ModuleType] = {}
 _parts: dict[int, bytes | memoryview] = {}
 _snapshots: dict[int, _Snapshot] = {}
 _taken: dict[Place, _Taken] = {}
+_adopted: dict[tuple[int, int], object] = {}
+"""The job's own values in ``modules`` that equal the caller's, by the references that other snapshots have to those."""
+_originals: dict[Place, object] = {}
+"""What the variables in ``modules`` were before a call has changed them."""
 
 
 def allocate(size: int) -> memoryview:
@@ -185,8 +189,17 @@ class _ContentPickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(value, FunctionType) and self.is_own(value):
             state = id(value.__code__), value.__defaults__, value.__kwdefaults__, value.__closure__, vars(value)
             return int, (id(value),), state
-        is_code = isinstance(value, FunctionType | ModuleType | type | CACHED) and value is not int
-        return (int, (id(value),)) if is_code else reduce_memory(value)
+        if value is int:
+            return NotImplemented
+        if isinstance(value, FunctionType | ModuleType | type | CACHED) or shared_name(value):
+            return int, (id(value),)
+        with contextlib.suppress(Exception):
+            if (reduced := reduce_memory(value)) is NotImplemented:
+                reducer = self.dispatch_table.get(type(value))
+                reduced = reducer(value) if reducer else value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+            if type(reduced) is tuple:
+                return reduced
+        return int, (id(value),), getattr(value, "__dict__", None)  # such as a lock, or a client that has one
 
 
 def _empty_class(metaclass: type, name: str, bases: tuple[type, ...], *rest: Any) -> Any:
@@ -214,7 +227,7 @@ class _Unpickler(pickle.Unpickler):
     def persistent_load(self, reference: Any) -> Any:
         """An object of an earlier snapshot."""
         part, index = reference
-        return _snapshot(part).objects[index]
+        return _adopted[reference] if reference in _adopted else _snapshot(part).objects[index]
 
 
 class _Joined(io.RawIOBase):
@@ -247,28 +260,23 @@ def forget_part(number: int) -> None:
     _snapshots.pop(number, None)
 
 
-def load_only_call(content: bytes, parts: dict[int, bytes]) -> Any:
-    """As :func:`load_call`, in a job that gets no other call."""
-    while parts:
-        keep_part(*parts.popitem())
-    call = load_call(content, is_last=True)
+def forget_all_parts() -> None:
     _parts.clear()
     _snapshots.clear()
-    return call
 
 
-def load_call(content: bytes, *, is_last: bool = False) -> Any:
-    """Takes over the variables that the caller has changed, and returns the function, arguments and keywords."""
-    snapshots, layout, buffers, classes, settings = pickle.loads(content)  # noqa: S301 - from the job's owner
-    apply_settings(settings)
-    for part in snapshots:
-        _take_over(part, is_last=is_last)
+def load_part(number: int) -> Any:
+    return _Unpickler(io.BufferedReader(_Joined([_parts[number]]))).load()
+
+
+def load_invocation(layout: list[Any], buffers: list[int], classes: int) -> Any:
+    """Returns a call's function, arguments and keywords."""
     pieces = (_parts[piece] if type(piece) is int else piece for piece in layout)
     unpickler = _Unpickler(io.BufferedReader(_Joined(pieces)), buffers=(copy_of(_parts[part]) for part in buffers))
-    call = unpickler.load()
+    invocation = unpickler.load()
     for _ in range(classes):  # loading a class gives it the methods that the caller's class has now
         unpickler.load()
-    return call
+    return invocation
 
 
 def _snapshot(part: int) -> _Snapshot:
@@ -281,31 +289,57 @@ def _snapshot(part: int) -> _Snapshot:
     return _snapshots[part]
 
 
-def _take_over(part: int, *, is_last: bool) -> None:
+def take_over_all(parts: list[int], are_equal: Callable[[object, object], bool], *, is_last: bool) -> None:
+    """Takes over the variables that the caller has changed. A retried call can be older than the previous one, so it
+    gets back the values in ``modules`` that only later calls have changed."""
+    places = {_snapshot(part).place for part in parts}
+    for place in _originals.keys() - places:
+        write(_holder_of(place), place[1], _originals.pop(place))
+        _taken.pop(place, None)
+    for part in parts:
+        place = _snapshot(part).place
+        if (holder := _holder_of(place)) is Absent:  # the job cannot import this module
+            continue
+        if type(place[0]) is tuple:
+            _originals.setdefault(place, read(holder, place[1]))
+        take_over(part, are_equal, is_last=is_last)
+
+
+def take_over(part: int, are_equal: Callable[[object, object], bool], *, is_last: bool = False) -> None:
     place, identity, value, _ = _snapshot(part)
-    holder, name = place
+    holder, name = _holder_of(place), place[1]
     taken = _taken.get(place)
     if taken is not None and taken.part == part:
         return
-    if taken is not None and taken.identity == identity and _digest(vars(holder).get(name)) != taken.digest:
-        raise RuntimeError(
-            f"both the caller and the job have changed `{name}` in place. Assign it another object to replace the"
-            " job's, or let the initializer create the job's own under another name"
-        )
-    if isinstance(holder, type):
-        type.__setattr__(holder, name, value)
-    else:
-        setattr(holder, name, value)
+    if taken is not None and taken.identity == identity and _digest(own := read(holder, name)) != taken.digest:
+        conflict = f"both the caller and the job have changed `{name}` in place. Assign it another object to replace"
+        if type(place[0]) is not tuple:
+            raise RuntimeError(f"{conflict} the job's, or let the initializer create the job's own under another name")
+        if not are_equal(own, value):
+            raise SettingError(f"{conflict} the job's, or keep the job's with per_machine=[{name!r}]")
+    write(holder, name, value)
     _taken[place] = _Taken(part, identity, b"" if is_last else _digest(value))
 
 
-def _is_from_caller(function: FunctionType) -> bool:
-    return any(function.__globals__ is vars(copy) for copy in _modules.values())
+def adopt(place: Place, part: int, identity: int, reference: tuple[int, int] | None, own: object) -> None:
+    """The job's own value stands for this snapshot, which equals it."""
+    _taken[place] = _Taken(part, identity, _digest(own))
+    if reference is not None:
+        _adopted.setdefault(reference, own)
+
+
+def _holder_of(place: Place) -> Any:
+    return holder_at(place[0]) if type(place[0]) is tuple else place[0]
+
+
+def is_from_caller(namespace: dict[str, Any]) -> bool:
+    """Whether these are the global variables of code that has come with a call."""
+    return any(namespace is vars(copy) for copy in _modules.values())
 
 
 def _digest(value: object) -> bytes:
     digest = hashlib.sha256()
     with contextlib.suppress(Exception):  # the job can have put anything into it
-        walk([value], _is_from_caller, digest.update)
+        walk([value], lambda function: is_from_caller(function.__globals__), digest.update)
         return digest.digest()
     return b"unknown"

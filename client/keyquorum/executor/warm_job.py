@@ -104,12 +104,13 @@ class WarmJob:
             else:
                 self._settle(await conversation.last_begun())
                 await conversation.send_start(initializer)
-            failure = await conversation.started()
+            failure = await conversation.started(initializer)
         except UnavailableError:  # no call is lost, and the job's state shows what has happened
             await asyncio.sleep(_ATTEMPT_SECONDS)
             return
         if failure is not None:
-            failure.add_note(f"The initializer of job {self.id} has failed.")
+            if not isinstance(failure, StateError):
+                failure.add_note(f"The initializer of job {self.id} has failed.")
             self.was_ready = False
             raise failure
         self.was_ready = True

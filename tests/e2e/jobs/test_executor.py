@@ -21,7 +21,7 @@ import pytest
 import keyquorum
 from keyquorum.executor import job_group, serving
 from keyquorum.jobs import wait_reasons
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from tests.support.cluster import eventually, files_in
 from tests.support.software import write
 
@@ -86,6 +86,42 @@ def test_calls_run_in_order_in_one_job_and_share_its_memory(client, running):
     assert not [path for path, data in files_in(running.layout.root) if b"a planted mark" in data.lower()]
 
 
+MODEL = """
+import datetime, os
+STEP, MARKET, BOOK, TABLE = 1 / 252, dict(rate=0.05), {}, bytes(range(256)) * 40_000
+def setting(name, default): return float(os.environ.get(name, default))
+def shock(): return setting("SHOCK", 0)
+def buy(name): BOOK[name] = 1
+def state(): return STEP, MARKET, BOOK, len(TABLE), str(datetime.date.fromtimestamp(1800036000))
+"""
+
+
+def test_a_call_computes_with_the_callers_settings_or_fails(client, tmp_path, monkeypatch, request):
+    monkeypatch.syspath_prepend(write(tmp_path, {"risk_model.py": MODEL}))
+    model = importlib.import_module("risk_model")
+    model.STEP, model.MARKET["rate"], model.TABLE = 1 / 12, 0.2, bytes(5 << 20)
+    monkeypatch.setenv("SHOCK", "0.3")
+    monkeypatch.setenv("TZ", "JST-9")
+    time.tzset()
+    request.addfinalizer(lambda: (monkeypatch.undo(), time.tzset(), sys.modules.pop("risk_model")))
+    with client.executor(modules=[model], **OPTIONS) as executor:
+        early = executor.submit(model.state)
+        model.STEP = 1.0
+        assert executor.submit(model.state).result(120) == (1.0, {"rate": 0.2}, {}, 5 << 20, "2027-01-16")
+        assert early.result()[0] == 1 / 12
+        with pytest.raises(StateError, match=r"SHOCK.*`env` or `secrets`"):
+            executor.submit(model.shock).result()
+        executor.submit(model.buy, "bond").result()
+        model.buy("bond")  # the same change on both sides is no conflict
+        assert executor.submit(model.state).result() == model.state()
+        executor.submit(model.buy, "share").result()
+        model.buy("option")
+        with pytest.raises(StateError, match=r"both the caller and the job have changed `BOOK`"):
+            executor.submit(model.state).result()
+    with pytest.raises(StateError, match=r"`risk_model\.TABLE` has another value in the job"):
+        keyquorum.job(client=client, modules=[model], **OPTIONS)(model.state)()
+
+
 class TestOneWarmJob:
     def test_a_global_variable_is_sent_again_only_when_it_is_assigned(self, warm, monkeypatch):
         before = warm.submit(add, 0).result(120)
@@ -146,11 +182,14 @@ class TestOneWarmJob:
         assert later.result(60) == before + 1
         assert not warm.stop(later)
 
-    def test_a_copied_random_generator_causes_one_warning(self, warm, caplog):
-        assert len({warm.submit(random.Random(seed).random).result(120) for seed in range(3)}) == 3  # noqa: S311
-        assert "samples repeat" not in caplog.text
-        assert len(set(warm.map(random.Random(7).randrange, [1 << 60] * 3))) == 1  # noqa: S311
-        assert caplog.text.count("samples repeat") == 1
+    def test_a_call_that_repeats_the_samples_of_another_one_fails(self, warm):
+        assert len({warm.submit(random.Random(7).random).result(120) for _ in range(3)}) == 1  # noqa: S311
+        for generator in (random.Random(7), np.random.default_rng(7)):  # noqa: S311
+            assert warm.submit(bool, generator).result()  # it draws nothing
+            first, second = warm.submit(generator.random), warm.submit(generator.random)
+            assert first.result() == generator.random()
+            with pytest.raises(StateError, match="repeated the random samples"):
+                second.result()
 
     def test_output_stays_in_the_log_without_a_terminal(self, warm, capsys):
         warm.submit(print, "quiet").result(120)

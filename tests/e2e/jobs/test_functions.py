@@ -61,7 +61,8 @@ def test_a_project_travels_with_its_data_and_the_output_appears_at_home(running,
     chemistry.units.SCALE = 2
     with running.connect() as client:
         assert energy.with_options(client=client, key=running.key, modules=[chemistry], show_output=True)() == 6
-    assert capsys.readouterr().out == "converged\n"
+    replaced = "keyquorum: `chemistry.units.SCALE` now has the caller's value instead of the job's own\n"
+    assert capsys.readouterr().out == f"{replaced}converged\n"
 
 
 def test_mistakes_are_explained_and_objects_need_consent(running):

@@ -10,7 +10,7 @@ import pytest
 
 from keyquorum.executor import relay, serving
 from keyquorum.executor.frames import FrameExchange, JobProcessState
-from keyquorum.executor.snapshots import SampleWarning
+from keyquorum.executor.samples import DrawnSamples
 from keyquorum_core.errors import MalformedError
 
 
@@ -45,7 +45,7 @@ def test_the_arrays_of_one_answer_share_the_limit(monkeypatch):
     async def receive():
         return sent.read(1 << 16)
 
-    job = JobProcessState(SampleWarning(), allow_pickle=False, show_output=False)
+    job = JobProcessState(DrawnSamples(), allow_pickle=False, show_output=False)
     with pytest.raises(MalformedError, match="invalid answer"):
         asyncio.run(FrameExchange(SimpleNamespace(receive=receive), job)._next_answer())
 
@@ -56,7 +56,7 @@ def test_an_answer_that_claims_more_than_the_limit_is_refused_before_it_is_read(
     async def receive():
         return sent.read(1)
 
-    job = JobProcessState(SampleWarning(), allow_pickle=False, show_output=False)
+    job = JobProcessState(DrawnSamples(), allow_pickle=False, show_output=False)
     with pytest.raises(MalformedError, match="invalid answer"):
         asyncio.run(FrameExchange(SimpleNamespace(receive=receive), job)._read_frame())
     assert sent.read() == b"content"

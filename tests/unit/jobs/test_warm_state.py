@@ -11,9 +11,8 @@ import numpy as np
 import pytest
 
 from keyquorum.executor.call_digest import call_digest
-from keyquorum.executor.inherited.environment import warn_of_missing
+from keyquorum.executor.module_values import ModuleValues
 from keyquorum.executor.project import Project
-from keyquorum.executor.snapshots import ValueSnapshots
 from keyquorum_core.errors import StateError
 from tests.support.software import write
 
@@ -246,7 +245,9 @@ def lab(tmp_path, monkeypatch):
 
 def test_a_package_travels_with_its_data_and_an_idempotency_key_covers_it(lab, tmp_path):
     def digest():
-        return call_digest(lambda: None, (), {}, Project([lab]))
+        values = ModuleValues(Project([lab]))
+        values.update()
+        return call_digest(lambda: None, (), {}, values)
 
     assert set(Project([lab]).files) == {"lab/__init__.py", "lab/data/basis.json"}
     digests = [digest(), digest()]
@@ -265,87 +266,21 @@ def test_a_package_that_pip_has_put_into_any_folder_counts_as_installed(lab, tmp
 
 def test_a_call_is_refused_if_the_job_would_have_other_files_than_the_caller_uses(lab, tmp_path):
     earlier = Project([lab])
-    assert earlier.changed_variables() == []
+    assert earlier.imported() == [lab]
     write(tmp_path, {"lab/__init__.py": "def energy():\n    return 22"})
     with pytest.raises(StateError, match="edited after it was imported"):
-        Project([lab]).changed_variables()
+        Project([lab]).imported()
     importlib.reload(lab)
     with pytest.raises(StateError, match="edited after this executor was created"):
-        earlier.changed_variables()
+        earlier.imported()
     later = Project([lab])
-    assert later.changed_variables() == []
+    assert later.imported() == [lab]
     write(tmp_path, {"lab/data/basis.json": "44"})
     with pytest.raises(StateError, match=r"basis\.json has changed"):
-        later.changed_variables()
+        later.imported()
 
 
 def test_an_idempotency_key_covers_the_settings_of_libraries():
     plain = call_digest(lambda: None, (), {})
     with decimal.localcontext(prec=5):
         assert call_digest(lambda: None, (), {}) != plain
-
-
-OWN_STATE = """
-import enum, os, threading
-from dataclasses import dataclass
-
-HERE = os.getcwd()
-_cache = {}
-_registry = {}
-PATHS = {}
-PATHS.update(root=HERE)
-_processor = None
-_connection = None
-_folder = ""
-
-class Kind(enum.Enum):
-    FAST = 1
-
-@dataclass
-class Machine:
-    device: str = "auto"
-    def __post_init__(self):
-        self.device = "cpu"
-
-machine = Machine()
-
-def _locate():
-    global _folder
-    _folder = os.getcwd()
-
-def processor():
-    global _processor
-    _processor = _processor or "cpu"
-
-def connect(address):
-    global _connection
-    _connection = threading.Lock()
-
-def square(x):
-    return _cache.setdefault(x, x * x)
-
-_locate()
-"""
-
-
-def test_what_a_module_computes_for_its_machine_stays_at_home(lab, tmp_path):
-    write(tmp_path, {"lab/__init__.py": OWN_STATE})
-    importlib.reload(lab)
-    lab.processor(), lab.connect("here"), lab.square(2), lab._registry.update(square=lab.square)
-    assert Project([lab]).changed_variables() == []
-
-
-def test_a_call_that_reads_the_callers_environment_gets_a_warning_and_no_value(lab, tmp_path, monkeypatch, caplog):
-    def function():
-        os.environ["LAB_WRITTEN"] = "1"
-        return os.environ.get("LAB_RATE", "1"), os.getenv("LAB_UNSET"), os.environ["LAB_GIVEN"], os.environ["HOME"]
-
-    write(tmp_path, {"lab/__init__.py": "import os\nSHOTS = os.getenv('LAB_SHOTS')"})
-    importlib.reload(lab)
-    for name in ("LAB_WRITTEN", "LAB_RATE", "LAB_GIVEN", "LAB_SHOTS"):
-        monkeypatch.setenv(name, "hunter2")
-    pickled = ValueSnapshots(Project([lab])).pickle(lambda: function(), (), {})
-    for _ in range(2):
-        warn_of_missing(pickled.environment, {"env": {"LAB_GIVEN": "1"}})
-    assert sorted(record.args[0] for record in caplog.records) == ["LAB_RATE", "LAB_SHOTS"]
-    assert b"hunter2" not in pickled.content + b"".join(piece for part in pickled.parts for piece in part.pieces)

@@ -14,6 +14,8 @@ import sys
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, NamedTuple
 
+from . import SettingError
+
 Settings = dict[tuple[str, str], object]
 """The values, by their library and their name."""
 _Readings = Iterator[tuple[str, object, object]]
@@ -94,6 +96,20 @@ def _write_torch(torch: Any, name: str, value: Any) -> None:
         setattr(torch.backends.cudnn, name, value)
 
 
+def _read_locale(locale: Any) -> _Readings:
+    for category in ("LC_COLLATE", "LC_MONETARY", "LC_NUMERIC", "LC_TIME"):
+        yield category, locale.setlocale(getattr(locale, category)), "C"
+
+
+def _write_locale(locale: Any, category: str, value: Any) -> None:
+    try:
+        locale.setlocale(getattr(locale, category), value)
+    except locale.Error:
+        raise SettingError(
+            f"the job lacks your locale {value}. Use an `image` that has it, or per_machine=['locale']"
+        ) from None
+
+
 class _Library(NamedTuple):
     read: Callable[[Any], _Readings]
     write: Callable[[Any, str, Any], object]
@@ -105,6 +121,7 @@ _LIBRARIES = {
         lambda jax: ((name, getattr(jax.config, name), default) for name, default in _JAX.items()),
         lambda jax, name, value: jax.config.update(name, value),
     ),
+    "locale": _Library(_read_locale, _write_locale),
     "mpmath": _Library(
         lambda mpmath: iter([("prec", mpmath.mp.prec, 53)]),
         lambda mpmath, name, value: setattr(mpmath.mp, name, value),
@@ -115,17 +132,19 @@ _LIBRARIES = {
 }
 
 
-def changed_settings(earlier: Collection[tuple[str, str]] = ()) -> Settings:
-    """This thread's settings that differ from their defaults, and those in ``earlier``, which a job may have got."""
+def changed_settings(earlier: Collection[tuple[str, str]] | None = (), left_out: Collection[str] = ()) -> Settings:
+    """This thread's settings that differ from their defaults, and those in ``earlier``, which a job may have got.
+
+    If ``earlier`` is None, these are all settings. ``left_out`` are libraries whose settings stay at home."""
     settings: Settings = {}
     for library, (read, _) in _LIBRARIES.items():
-        if (module := sys.modules.get(library)) is None:
+        if (module := sys.modules.get(library)) is None or library in left_out:
             continue
         with contextlib.suppress(AttributeError):  # another thread is still importing it
             for name, value, default in read(module):
                 is_changed = value is not default and value != default
                 is_built_in = value is None or type(value) in (bool, int, float, str, tuple)
-                if is_built_in and (is_changed or (library, name) in earlier):
+                if is_built_in and (is_changed or earlier is None or (library, name) in earlier):
                     settings[library, name] = value
     return settings
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
+from keyquorum_core.errors import Reason, StateError, printable
 
 _LIMITS: Final = {"out-of-memory": "memory_mib", "timeout": "wall_seconds", "output-too-large": "output_mib"}
 _SHELL_SIGNALS: Final = 128
@@ -38,6 +39,12 @@ def explain(error: JobFailedError) -> None:
         error.message = f"job {error.result.job_id} ended as {error.result.statement.outcome}: {cause_of(error.result)}"
         error.next_step = remedy_for(error.result)
         error.args = (str(error),)
+
+
+def refusal(text: bytes) -> StateError:
+    """A job cannot compute with the caller's settings. ``text`` comes from the job."""
+    problem, _, remedy = printable(text[:1000].decode("utf-8", "replace")).partition(". ")
+    return StateError(Reason.STATE, problem, next_step=f"{remedy}.")
 
 
 def _limit_of(result: Result) -> str | None:
