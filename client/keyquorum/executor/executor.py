@@ -156,7 +156,9 @@ class JobExecutor(Executor):
         for function in callees or invocation[:1]:
             if not callable(function):
                 raise wrong("the function", "something that can be called", type(function))
-        pickled = self._snapshots.pickle(*invocation, callees=callees, unchanged=unchanged, **how)
+        pickled = self._snapshots.pickle(
+            invocation[0], invocation[1], invocation[2], callees=callees, unchanged=unchanged, **how
+        )
         if (size := len(pickled.content) + sum(part.size for part in pickled.parts)) > serving.MAX_BYTES:
             raise MalformedError(
                 Reason.TOO_LARGE,

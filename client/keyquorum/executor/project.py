@@ -10,7 +10,7 @@ import inspect
 import os
 import sys
 import sysconfig
-from collections.abc import Collection, Container, Iterator, Sequence
+from collections.abc import Collection, Iterable, Container, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from importlib.machinery import SourceFileLoader, all_suffixes
@@ -37,7 +37,7 @@ class Project:
     def __init__(
         self,
         modules: object = (),
-        per_machine: object = (),
+        per_machine: Iterable[str] = (),
         given: Collection[str] = (),
         rules: SelectionRules | None = None,
     ) -> None:
@@ -118,7 +118,7 @@ def check_modules(modules: object) -> list[ModuleType]:
     return list(modules)
 
 
-def check_per_machine(per_machine: object) -> frozenset[str]:
+def check_per_machine(per_machine: Iterable[str]) -> frozenset[str]:
     names = frozenset(words(per_machine, "per_machine") or ())
     for name in names:
         if not all(map(str.isidentifier, name.split("."))):
