@@ -105,20 +105,23 @@ def test_a_damaged_mapping_is_not_replaced(keyquorum):
     assert Path("file").read_bytes() == damaged
 
 
-def test_the_first_run_after_a_rotation_warns_of_new_tokens(keyquorum):
-    def prepared(name):
+def test_tokens_change_after_a_rotation_only_if_the_pipeline_says_so(keyquorum):
+    def prepared(name, setting=""):
+        Path("book.toml").write_text(pipeline.replace("[keys]", f"[keys]\n{setting}"))
         said = keyquorum(f"prepare run book.toml table.csv {name}.csv")
         return Path(f"{name}.csv").read_text(), "get other tokens" in said, "is retired" in said
 
     keyquorum("key create KEY --retain 2d")
+    pipeline = Path("book.toml").read_text()
     old, *warnings = prepared("first")
     assert warnings == [False, False]
     keyquorum("key rotate KEY")
-    new, *warnings = prepared("second")
-    assert (new != old, warnings) == (True, [True, False])
+    assert "set `epoch = 1` to keep the tokens" in keyquorum("prepare run book.toml table.csv refused.csv", 1)
+    assert not Path("refused.csv").exists()
+    assert prepared("pinned", "epoch = 1") == (old, False, True)
+    new, *warnings = prepared("second", "epoch = 2")
+    assert (new != old, warnings) == (True, [False, False])
     assert prepared("third") == (new, False, False)
-    Path("book.toml").write_text(Path("book.toml").read_text().replace("[keys]", "[keys]\nepoch = 1"))
-    assert prepared("pinned") == (old, False, True)
 
 
 def test_commands_state_what_expires(keyquorum):

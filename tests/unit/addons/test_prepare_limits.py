@@ -14,7 +14,7 @@ from keyquorum.addons.prepare.reading import delimited, grid, unpacking
 from keyquorum.addons.prepare.reading.sources import Input
 from keyquorum.addons.prepare.reading.table import ColumnRequest
 from keyquorum.addons.prepare.writing import writing
-from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from tests.support.samples.preparing import prepared, read, write
 
 KEEP = 'name = "x"\n[columns.a]\ndo = "keep"\n[columns.b]\ndo = "mask"\nkeep_last = 2\n'
@@ -110,10 +110,33 @@ def test_the_readers_of_pyarrow_get_no_python_object(tmp_path, monkeypatch, suff
     assert all(isinstance(each, pa.OSFile) or each.is_mutable for each in given)
 
 
-def test_csv_output_keeps_formulas_and_names_their_columns(caplog):
-    cells = {"equals": "=1+1", "at": "@SUM(A1)", "signed": "-2+A1", "number": "-1.5e-3", "text": "a=b", "=name": "x"}
-    batch, file = pa.record_batch({name: [cell, None] for name, cell in cells.items()}), io.BytesIO()
+def as_csv(cells, name="a"):
+    batch, file = pa.record_batch({name: cells}), io.BytesIO()
     with writing(file, "csv", batch.schema) as sink:
         sink.write_batch(batch)
-    assert b'"=1+1"' in file.getvalue()
-    assert "formulas: '=name', 'at', 'equals', 'signed'." in caplog.text
+    return file.getvalue()
+
+
+@pytest.mark.parametrize("cell", ["=1+1", "@SUM(A1)", "-2+A1", "+1+1", "\t=A1", "＝A1", "x;=A1"])
+def test_a_formula_is_refused_in_a_csv_file(cell):
+    for cells in (pa.array([None, cell]), pa.array([cell]).dictionary_encode(), pa.array([cell.encode()])):
+        with pytest.raises(RefusedError, match="column 'a' has a cell that a spreadsheet would run") as caught:
+            as_csv(cells)
+        assert cell not in str(caught.value)
+    with pytest.raises(RefusedError, match="the header"):
+        as_csv(["x"], name=cell)
+
+
+def test_a_pipeline_can_allow_formulas(tmp_path):
+    source = write(tmp_path / "in.parquet", {"a": ["=1+1"], "b": ["secret"]})
+    with pytest.raises(RefusedError, match="formula"):
+        prepared(KEEP, source, tmp_path / "out.csv")
+    assert list(tmp_path.iterdir()) == [source]
+    prepared(f"allow_formulas = true\n{KEEP}", source, tmp_path / "out.csv")
+    assert read(tmp_path / "out.csv")["a"] == ["=1+1"]
+
+
+def test_signed_numbers_are_no_formulas():
+    assert as_csv(["-1.5e-3", "+41 79 000", "-", "a=b", ">= 5", None]).count(b"\n") == 7
+    assert as_csv([-1.0, float("-inf")]) == b'"a"\n-1\n-inf\n'
+    assert as_csv([None]) == b'"a"\n\n'

@@ -142,6 +142,26 @@ def test_each_number_is_in_the_bin_that_names_it(values: list[float | None], edg
         assert name == expected
 
 
+def test_another_spelling_never_becomes_other() -> None:
+    listed = {"Bern": "CH", "St. Gallen": "CH", "Zürich": "CH", "mg": "unit", "Mg": "element", "A+": "group"}
+    transform = generaliser(Generalise(categories=listed, other="other"), "c")
+    cells = ["BERN", "bern.", "st.  gallen", "Mg", "Berne", "A-"]
+    assert transform(pa.array(cells)).to_pylist() == ["CH", "CH", "CH", "element", "other", "other"]
+    for unclear in ("MG", "Zurich", "St Gallen"):
+        with pytest.raises(RefusedError, match="another spelling") as caught:
+            transform(pa.array([unclear]))
+        assert unclear not in str(caught.value)
+
+
+def test_a_row_counts_in_its_group_in_any_letter_case() -> None:
+    from keyquorum.addons.prepare.aggregates import Statistic
+    from keyquorum.addons.prepare.pipeline import Aggregate
+
+    statistic = Statistic(Aggregate("n", "count", "", 1, group_by="ward", groups=("east", "west")))
+    statistic.add(pa.record_batch({"ward": ["East", "east.", "west", "north", None]}))
+    assert statistic.counts.tolist() == [[2], [1]]
+
+
 def test_generalising_dates_prefixes_and_categories() -> None:
     import datetime
 

@@ -8,12 +8,13 @@
 - ``reading``: reads tables in each format
 - ``writing``: writes tables
 - ``transforms``: tokens, masks, generalisation and random projections
+- ``spellings``: finds the category or group that a cell means
 - ``aggregates``: differentially private aggregates
 - ``budget``: the privacy budget of each data set
 - ``mapping``: the sealed mapping from tokens to values
 - ``mapping_writer``: writes a mapping
 - ``string_stream``: reads the Arrow stream in a mapping, without PyArrow
-- ``epochs``: registers a mapping, and warns of what a rotation changes
+- ``epochs``: registers a mapping, and keeps a rotation from changing tokens unnoticed
 - ``reversal``: replaces tokens with their values
 - ``extra``: checks that the optional packages are installed
 """

@@ -25,6 +25,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from keyquorum.addons.prepare.pipeline import MICRO, Aggregate
+from keyquorum.addons.prepare.spellings import ListedValues
 from keyquorum.addons.prepare.transforms import labels, numbers, plain
 from keyquorum_core.errors import Reason, RefusedError, StateError
 
@@ -55,6 +56,7 @@ class Statistic:
         self.counts = np.zeros((self._groups, self._bins), np.int64)
         self.sums = [0] * self._groups
         self._rows = 0
+        self._listed = ListedValues({name: at for at, name in enumerate(self.what.groups)}, self.what.group_by)
 
     @property
     def _groups(self) -> int:
@@ -87,7 +89,9 @@ class Statistic:
         inside = np.ones(batch.num_rows, bool)
         group = np.zeros(batch.num_rows, np.int64)
         if what.group_by:
-            found = pc.index_in(plain(batch.column(what.group_by)), pa.array(what.groups, pa.string()))
+            encoded = plain(batch.column(what.group_by)).dictionary_encode()
+            positions = [self._listed.meaning(value) for value in encoded.dictionary.to_pylist()]
+            found = pa.array(positions, pa.int64()).take(encoded.indices)
             inside = found.is_valid().to_numpy(zero_copy_only=False)
             group = pc.fill_null(found, 0).to_numpy(zero_copy_only=False).astype(np.int64)[inside]
         self._rows += batch.num_rows

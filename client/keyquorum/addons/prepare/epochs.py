@@ -13,7 +13,7 @@ from keyquorum.data.formats.epochs import rewrap_before
 from keyquorum.data.formats.mapping_header import MappingHeader
 from keyquorum.data.notices import registering
 from keyquorum.sync import Client
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.times import moment
 
 _LOG = logging.getLogger("keyquorum")
@@ -26,9 +26,30 @@ def register_mapping(profile: Profile, passphrase: PassphraseSource, path: Path)
             client.data_register(key, epoch, ids)
 
 
-def warn_of_new_tokens(profile: Profile, header: MappingHeader, *, is_pinned: bool) -> None:
-    """Warns at this machine's first run of a pipeline after each rotation, unless the pipeline names its epoch."""
-    seen = VerifiedFact(profile.state_dir, b"tokens", header.to_bytes())
+def require_same_tokens(profile: Profile, header: MappingHeader) -> None:
+    """For a pipeline that names no epoch. Raises ``EPOCH`` if this machine has run it only under earlier ones."""
+    used = next((epoch for epoch in range(header.epoch, 0, -1) if _run_under(profile, header, epoch).is_set()), None)
+    # A join with the earlier tables would silently find no rows.
+    if used not in (None, header.epoch):
+        raise RefusedError(
+            Reason.EPOCH,
+            f"key {header.key_id} was rotated, so the same values would get other tokens and projections than in the"
+            " last run",
+            expected=f"epoch {used}",
+            actual=f"epoch {header.epoch}",
+            next_step=f"Under [keys] in the pipeline, set `epoch = {used}` to keep the tokens. Or set"
+            f" `epoch = {header.epoch}` for one run, and prepare the earlier tables again.",
+        )
+
+
+def _run_under(profile: Profile, header: MappingHeader, epoch: int) -> VerifiedFact:
+    parts = profile.cluster, header.owner, header.key_id, header.name, str(epoch)
+    return VerifiedFact(profile.state_dir, b"pipeline run", *(part.encode() for part in parts))
+
+
+def note_tokens(profile: Profile, header: MappingHeader, *, is_pinned: bool) -> None:
+    """Records a run's epoch. At the first run under a rotated key, it warns of tables from other machines."""
+    seen = _run_under(profile, header, header.epoch)
     if header.epoch > 1 and not is_pinned and not seen.is_set():
         _LOG.warning(
             "warning: key %s was rotated to epoch %d, so the same values now get other tokens and projections than in"

@@ -20,6 +20,7 @@ from typing import Annotated, Final, TypeAlias
 from keyquorum.addons.prepare.input_settings import InputSettings
 from keyquorum_core.encoding.names import KEY_ID
 from keyquorum_core.encoding.setting_fields import (
+    BOOLEAN,
     INTEGER,
     NUMBER,
     NUMBERS,
@@ -160,7 +161,7 @@ class PipelineKeySettings:
     export_control: Annotated[str, text(allow_empty=True)] = ""
     """Its export control class."""
     epoch: Annotated[int | None, INTEGER] = None
-    """Another epoch gives other tokens. Default: the active one."""
+    """Another epoch gives other tokens. Default: the active one, unless this machine has used another."""
     key_check: Annotated[str, hex_bytes(16).then(bytes.hex)] = ""
     """Finds the same key with fewer custodians."""
 
@@ -178,6 +179,7 @@ class Pipeline:
     aggregates: tuple[Aggregate, ...]
     keys: PipelineKeySettings | None
     input: InputSettings
+    allow_formulas: bool
 
     @property
     def epsilon_micro(self) -> int:
@@ -235,6 +237,7 @@ def parse_pipeline(data: bytes) -> Pipeline:
         aggregates=tuple(_aggregate(fields, file.input) for fields in file.aggregate),
         keys=file.keys,
         input=file.input,
+        allow_formulas=file.allow_formulas,
     )
     _check_whole(pipeline)
     return pipeline
@@ -362,6 +365,8 @@ class PipelineFile(SettingsTable):
     """The type of a column of CSV, Excel or JSON Lines. Default: ``string``."""
     name: Annotated[str, matching(KEY_ID, "pipeline name")]
     """The pipeline's name. It also names the key of its tokens."""
+    allow_formulas: Annotated[bool, BOOLEAN] = False
+    """``true`` lets a CSV output have cells that a spreadsheet would run as formulas."""
     keys: Annotated[PipelineKeySettings | None, table(PipelineKeySettings)] = None
     columns: Annotated[Sequence[tuple[str, Fields]], by_name(table(_ColumnTable), _tables)] = ()
     project: Annotated[Sequence[Fields], tables(lambda: Projection).read_by(_items)] = ()

@@ -21,7 +21,13 @@ _UNCHANGED = InputSettings(normal_form="none", blank_rows="keep", last_row="data
 
 
 def replace_tokens(
-    source: Path, output: Path, columns: tuple[str, ...], table: Mapping[str, str], progress: ProgressCallback
+    source: Path,
+    output: Path,
+    columns: tuple[str, ...],
+    table: Mapping[str, str],
+    progress: ProgressCallback,
+    *,
+    allow_formulas: bool = False,
 ) -> int:
     """Does the work of :func:`keyquorum.prepare.detokenize`. Integers are restored as text."""
     if not columns:
@@ -39,7 +45,7 @@ def replace_tokens(
     rows = 0
     given = Input([source], ColumnRequest(frozenset(columns), settings=_UNCHANGED))
     with outputs() as made:
-        with writing(made.create(output), kind, restored(given.empty()).schema) as sink:
+        with writing(made.create(output), kind, restored(given.empty()).schema, allow_formulas=allow_formulas) as sink:
             for batch in given.batches(row_bytes):
                 sink.write_batch(restored(batch))
                 rows += batch.num_rows

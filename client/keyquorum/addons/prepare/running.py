@@ -29,7 +29,7 @@ from keyquorum.addons.prepare.reading.table import ColumnRequest
 from keyquorum.addons.prepare.reading.values import normalised
 from keyquorum.addons.prepare.result import PreparedData, combined_digest
 from keyquorum.addons.prepare.transforms import Tokenizer, check_type, generaliser, mask, plain, projector
-from keyquorum.addons.prepare.writing import format_of, writing
+from keyquorum.addons.prepare.writing import format_of, refuse_formulas, writing
 from keyquorum.cluster.files.outputs import outputs
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.data.formats.mapping_header import MappingHeader
@@ -225,7 +225,8 @@ def _rows(
 
     try:
         # An empty batch gives the schema of the output, also for a table without rows.
-        with writing(out, kind, transformed(given.empty()).schema) as sink:
+        schema = transformed(given.empty()).schema
+        with writing(out, kind, schema, allow_formulas=pipeline.allow_formulas) as sink:
             for batch in _batches(pipeline, given, progress, 8 * len(names)):
                 sink.write_batch(transformed(batch))
                 rows += batch.num_rows
@@ -250,6 +251,9 @@ def _aggregate(
     statistics = _statistics(pipeline)
     from keyquorum.addons.prepare.aggregates import RESULT_SCHEMA, release
 
+    if kind == "csv" and not pipeline.allow_formulas:  # before the budget is spent
+        for what in pipeline.aggregates:
+            refuse_formulas(pa.array([what.name, what.column, *what.groups]), f"aggregate {what.name!a}")
     rows = 0
     for batch in _batches(pipeline, given, progress):
         for each in statistics:
@@ -260,6 +264,6 @@ def _aggregate(
         raise StateError(Reason.STATE, "aggregates need a privacy budget", expected="a privacy ledger")
     spent = ledger.spend(pipeline.dataset, Spending(pipeline.epsilon_micro, pipeline.sha256, digest, now))
     released = release(statistics)
-    with writing(out, kind, RESULT_SCHEMA) as sink:
+    with writing(out, kind, RESULT_SCHEMA, allow_formulas=pipeline.allow_formulas) as sink:
         sink.write_batch(pa.RecordBatch.from_pylist(list(released.rows), schema=RESULT_SCHEMA))
     return rows, len(released.rows), spent

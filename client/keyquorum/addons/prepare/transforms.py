@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from keyquorum.addons.prepare.pipeline import Column, Generalise, Keep, Mask, Projection, Tokenize
+from keyquorum.addons.prepare.spellings import ListedValues
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError
 
@@ -129,11 +130,12 @@ def _bin(what: Generalise, name: str) -> Transform:
 
 def _categories(what: Generalise, name: str) -> Transform:
     table = what.categories or {}
+    listed = ListedValues(table, name)
 
     def transform(array: Any) -> Any:
         encoded = plain(array).dictionary_encode()
-        values = encoded.dictionary.to_pylist()
-        unknown = sum(value not in table for value in values)
+        categories = [listed.meaning(value) for value in encoded.dictionary.to_pylist()]
+        unknown = categories.count(None)
         if unknown and what.other is None:
             raise RefusedError(
                 Reason.MALFORMED,
@@ -141,7 +143,7 @@ def _categories(what: Generalise, name: str) -> Transform:
                 expected=f"one of {len(table)} values, or 'other' for the rest",
                 actual=f"{unknown} other values in one batch",
             )
-        mapped = [table.get(value, what.other) for value in values]
+        mapped = [what.other if category is None else category for category in categories]
         return pa.array(mapped, pa.string()).take(encoded.indices)
 
     return transform

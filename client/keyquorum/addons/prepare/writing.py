@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,9 +16,10 @@ import pyarrow.parquet as pq
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 
 FORMATS: Final = {".parquet": "parquet", ".arrow": "arrow", ".feather": "arrow", ".csv": "csv"}
-_FORMULA: Final = r"^\s*(=|[-+@].*[^\d\s.,eE+-])"
-"""What a spreadsheet would evaluate. A signed number is harmless."""
-_LOG: Final = logging.getLogger("keyquorum")
+_FORMULA: Final = r"^\s*[-+=@－＋＝＠]|[;\t\r\n]\s*="
+"""What a spreadsheet would evaluate. One that expects another separator begins a cell within the quotation marks."""
+_NO_FORMULA: Final = r"^ *(-+|[-+@]|[-+][\d .,]+([eE][-+]?\d+)?%?) *$"
+"""A signed number, or a sign alone."""
 
 
 def format_of(path: Path) -> str:
@@ -41,43 +41,49 @@ class BatchSink(Protocol):
 class _PlainCsv:
     """Writes CSV. It decodes dictionary columns, which PyArrow's CSV writer does not support.
 
-    Cells are never escaped, because that would change the data that a job reads. Formulas cause a warning instead.
+    Cells are never escaped, because that would change the data that a job reads. Formulas are refused instead.
     """
 
-    def __init__(self, file: BinaryIO, schema: Any) -> None:
+    def __init__(self, file: BinaryIO, schema: Any, *, allow_formulas: bool) -> None:
+        self._allow_formulas = allow_formulas
+        if not allow_formulas:
+            refuse_formulas(pa.array(schema.names, pa.string()), "the header")
         fields = [
             pa.field(each.name, each.type.value_type if pa.types.is_dictionary(each.type) else each.type)
             for each in schema
         ]
         self._schema = pa.schema(fields)
         self._writer = pacsv.CSVWriter(file, self._schema)
-        self._with_formulas = {name for name in schema.names if _has_formula(pa.array([name]))}
 
     def write_batch(self, batch: Any) -> None:
         arrays = [column.cast(field.type) for column, field in zip(batch.columns, self._schema, strict=True)]
-        for name, array in zip(self._schema.names, arrays, strict=True):
-            if name not in self._with_formulas and _has_formula(array):
-                self._with_formulas.add(name)
+        if not self._allow_formulas:
+            for name, array in zip(self._schema.names, arrays, strict=True):
+                refuse_formulas(array, f"column {name[:64]!a}")
         self._writer.write_batch(pa.record_batch(arrays, schema=self._schema))
 
     def close(self) -> None:
         self._writer.close()
-        if self._with_formulas:
-            _LOG.warning(
-                "warning: a spreadsheet would run cells of these columns as formulas: %s. Import the CSV file as text"
-                " instead of opening it.",
-                ", ".join(map(ascii, sorted(self._with_formulas))),
-            )
 
 
-def _has_formula(column: Any) -> bool:
-    if not (pa.types.is_string(column.type) or pa.types.is_large_string(column.type)):
-        return False
-    return bool(pc.any(pc.match_substring_regex(column, f"(?s){_FORMULA}")).as_py())
+def refuse_formulas(cells: Any, where: str) -> None:
+    """Raises :class:`RefusedError` if a spreadsheet would run one of these cells of a CSV file."""
+    if pa.types.is_primitive(cells.type) or pa.types.is_decimal(cells.type):
+        return
+    texts = cells.cast(pa.large_string())  # as the CSV writer does, also for bytes
+    suspects = texts.filter(pc.match_substring_regex(texts, _FORMULA))
+    if len(suspects) and not pc.all(pc.match_substring_regex(suspects, _NO_FORMULA)).as_py():
+        raise RefusedError(
+            Reason.MALFORMED,
+            f"{where} has a cell that a spreadsheet would run as a formula",
+            expected="no text that begins with =, +, - or @ in a CSV file",
+            next_step="Write a .parquet file. If no one will open the CSV file in a spreadsheet, set"
+            " `allow_formulas = true` in the pipeline, or give `prepare detokenize` --allow-formulas.",
+        )
 
 
 @contextmanager
-def writing(file: BinaryIO, kind: str, schema: Any) -> Iterator[BatchSink]:
+def writing(file: BinaryIO, kind: str, schema: Any, *, allow_formulas: bool = False) -> Iterator[BatchSink]:
     """Opens a sink for batches with this schema. The file is complete if the block ends without an error."""
     try:
         writer: Any
@@ -86,7 +92,7 @@ def writing(file: BinaryIO, kind: str, schema: Any) -> Iterator[BatchSink]:
         elif kind == "arrow":
             writer = ipc.new_file(file, schema)
         else:
-            writer = _PlainCsv(file, schema)
+            writer = _PlainCsv(file, schema, allow_formulas=allow_formulas)
         try:
             yield writer
         finally:

@@ -87,6 +87,9 @@ def detokenize(
     out: OutputArgument,
     mapping: Annotated[Path, typer.Option(help="The sealed mapping from the run that made the tokens.")],
     column: Annotated[list[str], typer.Option(help="A column with tokens. Repeatable.")],
+    allow_formulas: Annotated[
+        bool, typer.Option("--allow-formulas", help="Write CSV cells that a spreadsheet would run as formulas.")
+    ] = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -104,6 +107,7 @@ def detokenize(
             out,
             mapping=mapping,
             columns=tuple(column),
+            allow_formulas=allow_formulas,
             passphrase=output.passphrase_source(passphrase_file),
             progress=report,
         )

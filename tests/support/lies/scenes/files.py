@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import io
+import shutil
 
 from keyquorum.data.encryption import read_header
 from tests.support.cluster import KEY
@@ -77,6 +78,8 @@ def _table_with_key(me: Person) -> None:
 
 def _tokens(me: Person) -> str:
     me.facts.tokens, me.facts.mapping = me.path().with_suffix(".csv"), me.path()
+    # A machine that remembers a run before the rotation would refuse the new tokens.
+    shutil.rmtree(me.client.profile.state_dir / "verified", ignore_errors=True)
     me.run("prepare run {pipeline} {table} {tokens} --mapping {mapping}")
     return me.facts.tokens.read_text()
 
