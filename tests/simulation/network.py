@@ -21,6 +21,7 @@ from google.protobuf.message import DecodeError
 from grpc import StatusCode
 from grpc.aio import EOF
 
+from keyquorum_runtime.tls.key_exchange import GROUP_PROPERTY, HYBRID
 from tests.simulation.kernel import Thread, clock, current_process
 
 KEEPALIVE_SECONDS = 25
@@ -292,7 +293,7 @@ class Context:
         return self.call.metadata
 
     def auth_context(self):
-        return _identity_in(self.call.channel.tls.certificate)
+        return _identity_in(self.call.channel.tls.certificate) | {GROUP_PROPERTY: [HYBRID.encode()]}
 
 
 @cache

@@ -20,6 +20,7 @@ from keyquorum_protos.v1 import board_pb2_grpc as rpc
 from keyquorum_runtime.joining.board import MAX_MESSAGE
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.tls.connections import server_options
+from keyquorum_runtime.tls.key_exchange import HybridOnly
 
 _MAX_CALLS: Final = 128
 
@@ -69,7 +70,7 @@ async def listening(board: Board) -> AsyncIterator[None]:
         "grpc.max_connection_age_grace_ms": 30_000,
     }
     options = list((dict(server_options()) | limits).items())
-    server = grpc.aio.server(options=options, maximum_concurrent_rpcs=_MAX_CALLS)
+    server = grpc.aio.server(interceptors=[HybridOnly()], options=options, maximum_concurrent_rpcs=_MAX_CALLS)
     try:
         server.add_secure_port(board.listen, grpc.ssl_server_credentials([(board.tls.key, board.tls.certificate)]))
     except RuntimeError:

@@ -182,6 +182,7 @@ def _following_context(certificate: Path, key: Path) -> ssl.SSLContext:
 
     def load() -> ssl.SSLContext:
         made = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        made.minimum_version = ssl.TLSVersion.TLSv1_3
         made.load_cert_chain(certificate, key, password=b"")  # never ask at a terminal
         return made
 

@@ -42,6 +42,7 @@ from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.connections import open_server_credentials, server_options
+from keyquorum_runtime.tls.key_exchange import HybridOnly
 from keyquorum_runtime.tls.pairs import dates_of
 
 _LONGEST_CERTIFICATE: Final = 3600
@@ -180,7 +181,9 @@ def listen(delegates: DelegateAccess, address: str, trust: Trust) -> tuple[grpc.
         "grpc.max_connection_age_grace_ms": 30_000,
     }
     server = grpc.aio.server(
-        options=list((dict(server_options()) | limits).items()), maximum_concurrent_rpcs=_MAX_LOGINS
+        interceptors=[HybridOnly()],
+        options=list((dict(server_options()) | limits).items()),
+        maximum_concurrent_rpcs=_MAX_LOGINS,
     )
     rpc.add_WorkloadsServicer_to_server(delegates, server)
     try:

@@ -68,6 +68,7 @@ gateway:
   config: "" # the text of gateway.toml: --set-file gateway.config=gateway.toml
   profileSecret: keyquorum-profile # an existing Secret with the keys "profile.tgz" and "passphrase"
   tlsSecret: "" # an existing Secret with a certificate for RELEASE.NAMESPACE.svc
+  allowClassicalTls: false # true also accepts callers without a post-quantum key exchange
   callers: [{podSelector: {}}] # NetworkPolicy peers that may connect; by default the pods of this namespace
 
 storage: # fixed

@@ -25,6 +25,7 @@ from grpc_status import rpc_status
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_runtime.messages import known_fields
 from keyquorum_runtime.rpc.errors import NOW_KEY, to_status
+from keyquorum_runtime.tls.key_exchange import require_hybrid
 
 if TYPE_CHECKING:
     from keyquorum_core.changes.delegations import Delegation
@@ -60,7 +61,8 @@ _acting: ContextVar[tuple[object, AuthenticatedPeer] | None] = ContextVar("actin
 def peer_of(context: grpc.aio.ServicerContext[Any, Any]) -> AuthenticatedPeer:
     """The caller as the guard has admitted it, or else as its certificate names it.
 
-    Raises :class:`RefusedError` (``ROLE``) unless the certificate has exactly one valid SPIFFE URI.
+    Raises :class:`RefusedError` (``ROLE``) unless the certificate has exactly one valid SPIFFE URI, and the errors of
+    :func:`require_hybrid`.
     """
     if (acting := _acting.get()) is not None and acting[0] is context:
         return acting[1]
@@ -80,6 +82,7 @@ def _certified(context: grpc.aio.ServicerContext[Any, Any]) -> AuthenticatedPeer
         raise RefusedError(
             Reason.ROLE, "the caller's SPIFFE URI is malformed", expected="spiffe://<cluster>/<role>/<name>"
         )
+    require_hybrid(auth)
     return AuthenticatedPeer(parts[0], parts[1], parts[2], b"".join(auth.get("x509_pem_cert", [])))
 
 

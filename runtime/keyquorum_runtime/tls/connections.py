@@ -2,8 +2,8 @@
 
 Clients always check the name in the server's certificate, and not the server's address.
 
-The key exchange is X25519MLKEM768 if both sides support it (draft-ietf-tls-ecdhe-mlkem). The BoringSSL of gRPC offers
-it first, and a test checks this in the handshake.
+The key exchange is X25519MLKEM768 (draft-ietf-tls-ecdhe-mlkem). The BoringSSL of gRPC offers it first, and servers
+refuse calls with any other (:mod:`keyquorum_runtime.tls.key_exchange`).
 """
 
 from __future__ import annotations

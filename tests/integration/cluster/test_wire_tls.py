@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import socket
+import ssl
 import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -17,9 +20,10 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from keyquorum_runtime.rpc.guard import RpcGuard, peer_of
+from keyquorum_runtime.rpc.guard import ANY_ROLE, RpcGuard, peer_of
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
+from keyquorum_runtime.tls.key_exchange import HybridOnly
 
 NOW = int(time.time())
 SERVER = self_signed("demo", "custodian", "ch-1", now=NOW)
@@ -223,3 +227,48 @@ async def test_g4_the_tls_key_exchange_is_post_quantum(node: Running) -> None:
     await asyncio.wait_for(done.wait(), 10)
     proxy.close()
     assert selected_group(bytes(recorded)) == X25519MLKEM768
+
+
+def classical_call(port: int, folder: Path, path: bytes) -> bytes:
+    """One call over TLS 1.3 with X25519 alone, which no client of gRPC for Python can be made to offer."""
+
+    def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+        return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+
+    (folder / "pair.pem").write_bytes(PINNED.certificate + PINNED.key)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.load_cert_chain(folder / "pair.pem")
+    context.set_alpn_protocols(["h2"])
+    context.set_ecdh_curve("X25519")
+    headers = {b":method": b"POST", b":scheme": b"https", b":path": path, b":authority": b"a"}
+    headers |= {b"te": b"trailers", b"content-type": b"application/grpc"}
+    block = b"".join(bytes([0, len(name)]) + name + bytes([len(value)]) + value for name, value in headers.items())
+    with context.wrap_socket(socket.create_connection(("127.0.0.1", port), timeout=10)) as connection:
+        preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, 0, b"")
+        connection.sendall(preface + frame(1, 4, 1, block) + frame(0, 1, 1, bytes(5)))
+        answer = b""
+        while b"grpc-status" not in answer and (part := connection.recv(1 << 16)):
+            answer += part
+    return answer
+
+
+@pytest.mark.parametrize(
+    "interceptor", [HybridOnly(), RpcGuard("demo", {"/keyquorum.v1.Custodian/": ANY_ROLE}, report=print)]
+)
+async def test_a_call_without_the_hybrid_key_exchange_is_refused(interceptor: Any, tmp_path: Path) -> None:
+    class Open(rpc.CustodianServicer):
+        async def Describe(self, request: Any, context: Any) -> pb.DescribeResponse:
+            return pb.DescribeResponse(custodian="answered")
+
+    server = grpc.aio.server(interceptors=[interceptor])
+    rpc.add_CustodianServicer_to_server(Open(), server)
+    port = server.add_secure_port("127.0.0.1:0", tls.server_credentials(SERVER, [PINNED.certificate]))
+    await server.start()
+    try:
+        assert await call(Running(f"127.0.0.1:{port}").channel(PINNED)) == "answered"
+        answer = await asyncio.to_thread(classical_call, port, tmp_path, b"/keyquorum.v1.Custodian/Describe")
+    finally:
+        await server.stop(None)
+    assert b"no post-quantum key exchange" in answer
+    assert b"answered" not in answer

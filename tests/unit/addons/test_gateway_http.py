@@ -262,3 +262,17 @@ def test_a_stranger_cannot_reserve_memory_by_announcing_a_large_handshake(tmp_pa
         layer.decrypt(bytes([byte]))
     with pytest.raises(ssl.SSLError, match="handshake is too large"):
         layer.decrypt(large[-1:])
+
+
+async def test_a_classical_key_exchange_is_refused_unless_it_is_allowed(scene, tmp_path):
+    files, pair = (tmp_path / "tls.crt", tmp_path / "tls.key"), certificate(1)
+    for file, data in zip(files, pair, strict=True):
+        file.write_bytes(data)
+    caller = ssl.create_default_context(cadata=pair[0].decode())
+    caller.check_hostname = False
+    caller.set_ecdh_curve("X25519")
+    await scene.start(sockets.ServerTls(*files).context)
+    with pytest.raises(ssl.SSLError, match="INSUFFICIENT_SECURITY"):
+        await scene.ask(head(1) + b"a", ssl=caller)
+    scene.server.allow_classical = True
+    assert await scene.ask(head(1) + b"a", ssl=caller) == (200, b"a")

@@ -14,6 +14,7 @@ The gateway is an owner's process. It sees plaintext, and keeps nothing that a c
 - ``keys``: the keys in use, and whether each of them works
 - ``calls``: the status of an error, the log of calls, and the metrics
 - ``http``: an HTTP server with limited memory
+- ``key_exchange``: recognises a post-quantum handshake
 - ``sockets``: where the gateway may listen
 - ``config``: gateway.toml, and the options of the process
 - ``callers``: adds callers to that file, and removes them

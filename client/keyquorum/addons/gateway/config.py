@@ -131,6 +131,7 @@ class Options:
     kubernetes_key: str
     timeout: float
     check_every: float
+    allow_classical_tls: bool = False
 
 
 def token_digest(token: bytes) -> bytes:

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple, Protocol, cast
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
+from keyquorum.addons.gateway.key_exchange import INSUFFICIENT_SECURITY, selects_hybrid
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, MalformedError, Reason, UnavailableError
 
 MAX_BODY: Final = 1 << 20
@@ -96,7 +97,14 @@ _PATIENCE: Final = {
 class HttpServer:
     """Serves one application on one socket. ``tls`` gives the context for each new connection."""
 
-    def __init__(self, application: Application, tls: Callable[[], ssl.SSLContext] | None = None) -> None:
+    def __init__(
+        self,
+        application: Application,
+        tls: Callable[[], ssl.SSLContext] | None = None,
+        *,
+        allow_classical: bool = False,
+    ) -> None:
+        self.allow_classical = allow_classical
         self.application = application
         self.tls = tls
         self.held = 0
@@ -144,7 +152,7 @@ class GatewayConnection(asyncio.Protocol):
     def __init__(self, server: HttpServer) -> None:
         self._server = server
         self._parser = HttpRequestParser(self)
-        self._tls = None if server.tls is None else _TlsLayer(server.tls())
+        self._tls = None if server.tls is None else _TlsLayer(server.tls(), allow_classical=server.allow_classical)
         self._head = RequestHead("", "", {}, "", 0)
         self._body = bytearray()
         self._received = self._held = 0
@@ -401,7 +409,8 @@ class _Hellos:
 class _TlsLayer:
     """TLS for one connection. That of asyncio takes 256 KiB for each, and its handshakes cannot be counted."""
 
-    def __init__(self, context: ssl.SSLContext) -> None:
+    def __init__(self, context: ssl.SSLContext, *, allow_classical: bool = False) -> None:
+        self._is_group_accepted = allow_classical
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._session = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._hellos = _Hellos()
@@ -418,7 +427,18 @@ class _TlsLayer:
                 while part := self._session.read(MAX_HEAD):
                     parts.append(part)
                 raise ssl.SSLZeroReturnError("the caller has closed the connection")
+            if not self._is_group_accepted and self._outgoing.pending:
+                self._check_group()
         return b"".join(parts)
+
+    def _check_group(self) -> None:
+        """Takes back the server's first answer if it agrees to a classical key exchange."""
+        hello = self._outgoing.read()
+        self._is_group_accepted = selects_hybrid(hello)
+        self._outgoing.write(hello if self._is_group_accepted else INSUFFICIENT_SECURITY)
+        # A recording of this connection could be decrypted later, with its tokens and plaintexts.
+        if not self._is_group_accepted:
+            raise ssl.SSLError("the caller has no post-quantum key exchange")
 
     def encrypt(self, data: bytes) -> bytes:
         parts = []

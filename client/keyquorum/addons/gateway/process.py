@@ -11,6 +11,7 @@ from keyquorum.addons.gateway import sockets
 from keyquorum.addons.gateway.calls import CallLog, GatewayMetrics
 from keyquorum.addons.gateway.config import GatewayKeySettings, Options
 from keyquorum.addons.gateway.http import Application, HttpServer
+from keyquorum.addons.gateway.key_exchange import require_hybrid_support
 from keyquorum.addons.gateway.keys import Keyring
 from keyquorum.addons.gateway.kubernetes import KmsPlugin, serving_kubernetes
 from keyquorum.addons.gateway.probes import Probes
@@ -44,6 +45,8 @@ async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[s
 
     client._room.limit = _KEPT_SLOTS
     tls = None if options.tls is None else sockets.ServerTls(*options.tls)
+    if tls is not None and not options.allow_classical_tls:
+        require_hybrid_support()
     if options.listen and tls is None:
         sockets.check_private(options.listen)
     metrics = GatewayMetrics()
@@ -68,7 +71,9 @@ async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[s
 
         async def listen(address: str, application: Application, tls: sockets.ServerTls | None = None) -> str:
             listening, actual = sockets.listen(address)
-            server = HttpServer(application, None if tls is None else tls.context)
+            server = HttpServer(
+                application, None if tls is None else tls.context, allow_classical=options.allow_classical_tls
+            )
             await server.start(listening)
             stack.push_async_callback(server.stop)
             if actual.startswith(sockets.UNIX):

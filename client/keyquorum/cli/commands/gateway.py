@@ -114,6 +114,9 @@ def serve(
     ] = None,
     tls_certificate: Annotated[Path | None, typer.Option(help="PEM certificate chain for --listen.")] = None,
     tls_key: Annotated[Path | None, typer.Option(help="PEM key of that certificate.")] = None,
+    allow_classical_tls: Annotated[
+        bool, typer.Option("--allow-classical-tls", help="Also accept callers without a post-quantum key exchange.")
+    ] = False,
     kubernetes_socket: Annotated[Path | None, typer.Option(help="UNIX socket for a Kubernetes API server.")] = None,
     kubernetes_key: Annotated[str | None, typer.Option(help="The key in the file that Kubernetes uses.")] = None,
     metrics_listen: Annotated[
@@ -147,6 +150,7 @@ def serve(
         config=config,
         listen=listen or ("" if kubernetes_socket else _LISTEN),
         tls=(tls_certificate, tls_key) if tls_certificate and tls_key else None,
+        allow_classical_tls=allow_classical_tls,
         metrics_listen=metrics_listen or "",
         kubernetes_socket=None if kubernetes_socket is None else kubernetes_socket.absolute(),
         kubernetes_key=kubernetes_key or "",

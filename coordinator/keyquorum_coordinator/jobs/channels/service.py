@@ -30,6 +30,7 @@ from keyquorum_runtime.caller.channel import STARTING
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import peer_of
 from keyquorum_runtime.tls.connections import open_server_credentials, server_options
+from keyquorum_runtime.tls.key_exchange import HybridOnly
 
 ACCEPT: Final = "/keyquorum.v1.Channels/Accept"
 CONNECT: Final = "/keyquorum.v1.Channels/Connect"
@@ -118,7 +119,7 @@ def listen_for_users(channels: ChannelsService, address: str, trust: Trust) -> g
     """A server for the users of services that is not started yet. Raises ``UNAVAILABLE``."""
     limits = {"grpc.max_receive_message_length": _MAX_MESSAGE, "grpc.max_connection_idle_ms": 60_000}
     options = list((dict(server_options()) | limits).items())
-    server = grpc.aio.server(options=options, maximum_concurrent_rpcs=_MAX_USERS)
+    server = grpc.aio.server(interceptors=[HybridOnly()], options=options, maximum_concurrent_rpcs=_MAX_USERS)
     connect = grpc.stream_stream_rpc_method_handler(
         channels.connect_user, pb.ChannelData.FromString, pb.ChannelData.SerializeToString
     )

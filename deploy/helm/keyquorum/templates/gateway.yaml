@@ -66,6 +66,9 @@ spec:
             - --listen=0.0.0.0:8200
             - --tls-certificate=/etc/keyquorum-tls/tls.crt
             - --tls-key=/etc/keyquorum-tls/tls.key
+            {{- if $gateway.allowClassicalTls }}
+            - --allow-classical-tls
+            {{- end }}
             - --metrics-listen=0.0.0.0:9464
           securityContext: {{ include "keyquorum.confined" . }}
           # Not /readyz: without a quorum for one key, the other keys must still be served, and callers told why.
