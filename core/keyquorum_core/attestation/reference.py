@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from keyquorum_core.attestation.evidence_type import load_type
 from keyquorum_core.attestation.roles import AcceptedImage, Roles
+from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
@@ -41,6 +42,8 @@ class ReferenceValues:
     """The types whose sections name no root of their vendor, so that only simulated hardware can pass."""
     new_in_0_5: tuple[str, ...] = ()
     """The fields and bits that custodians of release 0.4 cannot read."""
+    without_mitigations: tuple[str, ...] = ()
+    """The AMD products whose root is trusted, but which ``required_mitigations`` does not list."""
 
     @property
     def types(self) -> tuple[str, ...]:
@@ -84,6 +87,20 @@ class ReferenceValues:
         found = [each for kind in self.types for each in load_type(kind).warnings(self.sections[kind])]
         return found + self._without_roles()
 
+    def require_stated(self) -> None:
+        """For the signer of new values. Raises :class:`MalformedError` if they leave out a field whose default accepts
+        more. Custodians do not check this, so values that were signed before stay in force."""
+        if self.without_mitigations:
+            raise MalformedError(
+                Reason.MALFORMED,
+                f"the {_WHAT} do not state the required mitigations of {', '.join(self.without_mitigations)}",
+                expected="`required_mitigations` with each product whose root is trusted, such as {Genoa: [0, 1, 3]}",
+                next_step="`keyquorum attest verify --explain` shows a machine's bits. An empty list accepts machines"
+                " without AMD's fixes; see docs/guides/operator/attest.md. Nothing was signed.",
+            )
+        if not self.trusts_development and (problems := self._without_roles()):
+            raise MalformedError(Reason.MALFORMED, problems[0], next_step="Correct the file. Nothing was signed.")
+
     def upgrade_notice(self) -> str:
         """What operators must know before they sign these values, if release 0.4 cannot read them. Otherwise empty."""
         if not self.new_in_0_5:
@@ -122,7 +139,8 @@ class ReferenceValues:
         simulated = frozenset(kind for kind in sections if _lacks_roots(bulletin.body[kind]))
         accepted = MappingProxyType(sections)
         new = tuple(dict.fromkeys(_new_in_0_5(bulletin.body)))
-        return cls(bulletin.version, bulletin.digest, max_evidence_age, accepted, periods, simulated, new)
+        unstated = tuple(sorted(set(_without_mitigations(bulletin.body))))
+        return cls(bulletin.version, bulletin.digest, max_evidence_age, accepted, periods, simulated, new, unstated)
 
 
 def _new_in_0_5(section: Mapping[str, Any]) -> Iterator[str]:
@@ -135,6 +153,15 @@ def _new_in_0_5(section: Mapping[str, Any]) -> Iterator[str]:
             yield from (f"{name} {bit}" for bit in bits if isinstance(bit, int) or bit == "IOMMU_WRITE_SAFE")
         elif isinstance(value, Mapping):
             yield from _new_in_0_5(value)
+
+
+def _without_mitigations(section: Mapping[str, Any]) -> Iterator[str]:
+    """A section of SEV-SNP can be inside a cloud's. The section has been checked."""
+    products = {AMD_ROOTS[root] for root in section.get("roots", ()) if root in AMD_ROOTS}
+    yield from products - set(section.get("required_mitigations", ()))
+    for value in section.values():
+        if isinstance(value, Mapping):
+            yield from _without_mitigations(value)
 
 
 def _lacks_roots(section: object) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
+from collections.abc import Iterable
 from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason
@@ -57,6 +58,21 @@ def normalise_text(text: str) -> str:
 def normalise_name(text: str) -> str:
     """The name or id that a person means by this text. Names and ids have no upper case, so there is only one."""
     return normalise_text(text).lower()
+
+
+def is_pattern(text: str) -> bool:
+    """Whether a person has probably meant the text as a wildcard or a regular expression."""
+    return any(character in text for character in "*?") or text.startswith("^") or text.endswith("$")
+
+
+def refuse_patterns(entries: Iterable[str], what: str) -> None:
+    """For a list whose entries are compared exactly. Raises :class:`MalformedError`."""
+    for entry in filter(is_pattern, entries):
+        raise MalformedError(
+            Reason.MALFORMED,
+            f"{entry[:64]!a} in {what} can never match: entries are compared exactly, and are no patterns",
+            next_step="List each name in full.",
+        )
 
 
 def describe(pattern: re.Pattern[str]) -> str:

@@ -1,6 +1,6 @@
 """Keeps a misspelt entry of a list or a ``forbid`` from denying nothing (docs/spec/policy.md, "Spelling").
 
-Signers call :func:`normalise_list` and :func:`require_matchable`. No reader refuses a signed document for its spelling,
+Signers call :func:`normalise_list` and :func:`require_effective`. No reader refuses a signed document for its spelling,
 because custodians of all releases must accept the same documents, and a refused list would deny nothing either.
 """
 
@@ -13,7 +13,7 @@ from typing import Final
 
 from cedarpy import pst
 
-from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX, normalise_name, normalise_text
+from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX, is_pattern, normalise_name, normalise_text
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.policy.facts import EVERY_CLASSIFICATION, Path
@@ -32,6 +32,7 @@ _FORMS: Final[Mapping[str, tuple[re.Pattern[str], str]]] = {
         "a classification has only lower-case letters, digits and hyphens",
     ),
     "key": (KEY_ID, "a key's id has only lower-case letters, digits, dots, underscores and hyphens"),
+    "purpose": (re.compile("[a-z0-9-]{1,32}"), "a purpose has only lower-case letters, digits and hyphens"),
 }
 _KIND_AT: Final[Mapping[Path, str]] = {
     ("resource", "owner"): "owner",
@@ -41,7 +42,18 @@ _KIND_AT: Final[Mapping[Path, str]] = {
     ("principal", "region"): "region",
     ("resource", "classification"): "classification",
     ("resource", "key"): "key",
+    ("resource", "purposes"): "purpose",
+    ("context", "job_purposes"): "purpose",
+    ("context", "destination"): "destination",
+    ("resource", "export_control"): "export class",
+    ("principal", "provider"): "provider",
+    ("principal", "images"): "image",
 }
+_COMPARISONS: Final = ("eq", "not_eq", "in", "contains", "contains_any", "contains_all")
+_MAY_BE_STAR: Final = ("classification", "destination")
+"""Requests can have the value ``*`` here."""
+_SENTENCES: Final = ("reason", "columns", "prepared", "unprepared")
+"""The attributes whose values can end with a question mark."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -57,8 +69,16 @@ class Denied:
         """Why no request can have this name. Empty if one can."""
         if self.kind == "owner" and SHA256_HEX.fullmatch(self.name):
             return "owners are listed by name. For a fingerprint, use `keyquorum revoke owner`"
+        if self.is_pattern:
+            return "names are compared exactly, and are no patterns. List each one, or use `like` in a policy"
         pattern, rule = _FORMS.get(self.kind, (None, ""))
         return "" if pattern is None or pattern.fullmatch(self.name) else rule
+
+    @property
+    def is_pattern(self) -> bool:
+        if self.kind in _SENTENCES:
+            return "*" in self.name
+        return is_pattern(self.name) and not (self.name == "*" and self.kind in _MAY_BE_STAR)
 
     def __str__(self) -> str:
         return f"the {self.kind} {self.name[:64]!a} in {self.source}"
@@ -124,19 +144,41 @@ def _compared(expr: pst.Expr, *, denies: bool) -> Iterator[tuple[str, str]]:
         case pst.BinaryOp(op="and" | "or"):
             for operand in children(expr):
                 yield from _compared(operand, denies=denies)
-        case pst.BinaryOp(op="eq" | "in" | "contains" | "contains_any" | "contains_all" | "not_eq" as operator):
+        case pst.BinaryOp(op=operator) if operator in _COMPARISONS:
             if denies == (operator != "not_eq"):
                 yield from _literals(expr.left, expr.right)
                 yield from _literals(expr.right, expr.left)
 
 
 def _literals(place: pst.Expr, values: pst.Expr) -> Iterator[tuple[str, str]]:
-    kind = _KIND_AT.get(path_of(place) or ())
+    path = path_of(place) or ()
+    kind = _KIND_AT.get(path, path[-1] if path else None)
     for value in values.elements if isinstance(values, pst.Set) else (values,):
         if isinstance(value, pst.EntityLit) and str(value.value.type) == "Owner":
             yield "owner", value.value.id
         elif isinstance(value, pst.StringLit) and kind is not None:
             yield kind, value.value
+
+
+def _all_compared(expr: pst.Expr) -> Iterator[tuple[str, str]]:
+    """Kinds and names, wherever they are in the expression."""
+    if isinstance(expr, pst.BinaryOp) and expr.op in _COMPARISONS:
+        yield from _literals(expr.left, expr.right)
+        yield from _literals(expr.right, expr.left)
+    for operand in children(expr):
+        yield from _all_compared(operand)
+
+
+def require_effective(policies: PolicySet) -> None:
+    """For a signer. Raises :class:`MalformedError` if a ``forbid`` names what no request can have, or if any policy
+    compares with a pattern as if it were ``like``."""
+    compared = (
+        Denied(f"policy {policy.id}", kind, name)
+        for policy in policies.policies
+        for condition in policy.conditions
+        for kind, name in _all_compared(condition.expr)
+    )
+    require_matchable(denied_by_policies(policies) | {name for name in compared if name.is_pattern})
 
 
 def require_matchable(names: Iterable[Denied]) -> None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Final, NoReturn
 
+from keyquorum_core.encoding.names import refuse_patterns
 from keyquorum_core.encoding.setting_fields import (
     BOOLEAN,
     TABLE,
@@ -78,6 +79,11 @@ def _name(value: str, what: str) -> str:
 
 def _runtime_classes(classes: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(_name(name, "runtime_classes") for name in classes)
+
+
+def _annotations(names: tuple[str, ...]) -> frozenset[str]:
+    refuse_patterns(names, "runtime_annotations")
+    return frozenset(names)
 
 
 def _digests(values: tuple[str, ...], what: str) -> frozenset[str]:
@@ -200,7 +206,7 @@ class AdmissionSettings:
     """``"pinned"``, or the digests that a service's own containers may run."""
     key_names: Annotated[tuple[re.Pattern[str], ...], texts(64).if_absent(_KEY_NAMES)]
     """Regular expressions for variables that hold keys, such as ``_SESSION_KEY$``. Default: built-in ones."""
-    runtime_annotations: Annotated[frozenset[str], texts(64).then(frozenset).if_absent(frozenset())]
+    runtime_annotations: Annotated[frozenset[str], texts(64).then(_annotations).if_absent(frozenset())]
     """The runtime's annotations that pods may set, such as ``io.katacontainers.config.hypervisor.cc_init_data``."""
     worker: Annotated[WorkerSettings, section(WorkerSettings)]
     """The container that is added to pods."""

@@ -1,10 +1,13 @@
 """Named bits, mitigation vectors and report version 6 of SEV-SNP."""
 
+import json
 import re
 from pathlib import Path
 
 import pytest
 
+from keyquorum.admin.documents import bulletins
+from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.attestation.sev_snp.bits import GUEST_POLICY, PLATFORM_INFO
 from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.errors import MalformedError
@@ -132,3 +135,24 @@ def test_operators_are_told_what_release_0_4_cannot_read(changes, named, in_azur
     parent = body["az-snp-vtpm"] if in_azure else body
     parent["sev-snp"] = parent["sev-snp"] | changes
     assert f"({named})" in read_reference(body).upgrade_notice()
+
+
+def test_new_values_state_their_mitigations_and_roles_but_signed_ones_still_load():
+    def sign():
+        terms = {"cluster": "demo", "version": 1, "issued_at": 1, "expires_at": 2, "signers": []}
+        return bulletins.make("reference-values", json.dumps(body).encode(), **terms)[0]
+
+    body = reference_json()
+    section = body["sev-snp"]
+    section |= {"roots": [root for root, product in AMD_ROOTS.items() if product == "Milan"], "development_roots": []}
+    for stated in ({}, {"required_mitigations": {}}, {"required_mitigations": {"Genoa": [1]}}):
+        section |= stated
+        assert read_reference(body).without_mitigations == ("Milan",)
+        with pytest.raises(MalformedError, match="do not state the required mitigations of Milan"):
+            sign()
+    section["required_mitigations"] = {"Milan": []}
+    section["images"][0].pop("roles", None)
+    with pytest.raises(MalformedError, match="WITHOUT ROLES"):
+        sign()
+    section["images"][0]["roles"] = ["worker"]
+    assert sign().body == body

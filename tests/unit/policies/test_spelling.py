@@ -12,7 +12,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.policy.lists import ControlledList, ListEntry
-from keyquorum_core.policy.spelling import denied_by_list, ineffective
+from keyquorum_core.policy.spelling import denied_by_list, ineffective, require_effective
 from keyquorum_core.revocations import Revocations, ineffective_revocations
 from keyquorum_core.subjects import KnownSubject, find
 from tests.support.ceremonies import refused
@@ -65,6 +65,10 @@ def test_a_name_is_signed_as_the_cluster_writes_it(signed, kind, written, names)
         ("region", "eu, us"),
         ("region", "e"),
         ("provider", " "),
+        ("provider", "acme*"),
+        ("provider", "acme\N{FULLWIDTH ASTERISK}"),
+        ("provider", "acm?"),
+        ("provider", "^acme"),
         ("owner", "alice", " "),
     ],
 )
@@ -160,3 +164,32 @@ def test_a_revocation_that_can_never_match_is_refused_or_reported():
     listed = Revocations.read(Bulletin("demo", "revocations", 1, 1, 2, {"revoked": entries, "lifted": []}))
     assert len(ineffective_revocations(listed, ["sev-snp-vlek:acme"])) == 3
     assert "spells it sev-snp-vlek:ACME" in ineffective_revocations(listed, ["sev-snp-vlek:ACME"])[0]
+
+
+@pytest.mark.parametrize("control", ["owners", "purposes", "regions", "providers", "images", "export_classes"])
+def test_the_controls_refuse_a_pattern(control):
+    row = {"description": "d", control: ["acme*"]}
+    error = refused(Reason.MALFORMED, read_controls, {"name": "n", "title": "t", "classifications": {"research": row}})
+    assert "can never match" in error.message
+
+
+def test_a_policy_compares_with_a_pattern_only_through_like(tmp_path):
+    def check(effect, condition):
+        scope = 'principal is Worker, action == Action::"release", resource is Job'
+        (tmp_path / "p.cedar").write_text(f'@id("p") {effect} ({scope}) {condition};')
+        require_effective(load_source(str(tmp_path)).policies)
+
+    check("forbid", 'when { principal.provider like "acme*" || resource.columns.contains("smoker?") }')
+    for effect, condition in (
+        ("forbid", 'when { principal.provider == "acme*" }'),
+        ("forbid", 'when { ["5A*"].contains(resource.export_control) }'),
+        ("forbid", 'when { resource.purposes.contains("Marketing") }'),
+        ("forbid", 'unless { principal.images.containsAny(["worker 1.*"]) }'),
+        ("permit", 'when { resource.owner != "acme*" }'),
+    ):
+        assert "can never match" in refused(Reason.MALFORMED, check, effect, condition).message
+
+
+def test_the_status_names_a_pattern_that_was_signed_earlier():
+    (sentence,) = ineffective(denied_by_list("the list", ControlledList(1, [ListEntry("provider", "acme*")])))
+    assert "no patterns" in sentence

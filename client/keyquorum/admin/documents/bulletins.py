@@ -100,11 +100,14 @@ def _normalised(kind: str, body: dict[str, object]) -> Mapping[str, object]:
 
 
 def _require_effective(value: object) -> None:
+    from keyquorum_core.attestation.reference import ReferenceValues
     from keyquorum_core.policy.bundle import PolicyBundle
-    from keyquorum_core.policy.spelling import denied_by_policies, require_matchable
+    from keyquorum_core.policy.spelling import require_effective
 
     if isinstance(value, PolicyBundle):
-        require_matchable(denied_by_policies(value.policies))
+        require_effective(value.policies)
+    elif isinstance(value, ReferenceValues):
+        value.require_stated()
     elif isinstance(value, Revocations):
         for target, subject in value.revoked:
             require_revocable(target, subject)

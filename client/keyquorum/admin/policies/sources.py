@@ -32,7 +32,7 @@ from keyquorum_core.policy.engine import PolicyEngine
 from keyquorum_core.policy.facts import encode
 from keyquorum_core.policy.lists import LIST_KINDS
 from keyquorum_core.policy.policies import MAX_TEXT, PolicySet, load_policies
-from keyquorum_core.policy.spelling import denied_by_policies, normalise_list, require_matchable
+from keyquorum_core.policy.spelling import normalise_list, require_effective
 from keyquorum_runtime.disk.files import read_bytes
 
 SETS = ("export-controlled", "research-open", "residency-eu")
@@ -132,7 +132,7 @@ def sign_policy(
     lineage: Lineage = NO_LINEAGE,
 ) -> bytes:
     """Sign a bundle of these policies for these custodians. Without custodians, it is for the coordinator."""
-    require_matchable(denied_by_policies(source.policies))
+    require_effective(source.policies)
     ids = tuple(custodians)
     bundle = PolicyBundle.make("custodian" if ids else "coordinator", ids, source.files)
     made = Bulletin(cluster, POLICY_KIND, version, now, now + round(days * 86400), bundle.body())

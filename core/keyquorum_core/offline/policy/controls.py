@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal, InvalidOperation
 from typing import Annotated, Any, Final
 
-from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, is_printable, normalise_name
+from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, is_printable, normalise_name, refuse_patterns
 from keyquorum_core.encoding.setting_fields import (
     BOOLEAN,
     INTEGER,
@@ -44,6 +44,7 @@ _NAME: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,46}[a-z0-9])?", re.ASCII)
 _TCB: Final = re.compile(r"[a-z0-9-]{1,32}\.[a-z0-9_]{1,32}", re.ASCII)
 _SPAN: Final = re.compile(r"([0-9]{1,6})([smhd])", re.ASCII)
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+_COLUMN_LISTS: Final = ("columns", "unprepared")
 CEREMONIES: Final = ("enrol", "rotate", "destroy")
 AMD: Final = ("Genoa", "Milan", "Turin")
 GENERATIONS: Final = (*AMD, "EmeraldRapids", "GraniteRapids", "SapphireRapids", "SierraForest")
@@ -76,7 +77,11 @@ def _set(
             values.append(value)
         if len(set(values)) != len(values):
             raise _bad(what, "each value once", "a repeated value")
-        return tuple(sorted(values)) if check is None else check(tuple(sorted(values)), what)
+        if check is not None:
+            return check(tuple(sorted(values)), what)
+        # A column can be named after a question.
+        refuse_patterns((value.removesuffix("?") if name in _COLUMN_LISTS else value for value in values), what)
+        return tuple(sorted(values))
 
     return TEXTS.read_by(read)
 
