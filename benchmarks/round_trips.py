@@ -83,7 +83,7 @@ class EverydayCalls:
         self._client.data_push(file)
 
     def grant(self) -> None:
-        self._client.grant_create("data-0", to="alice", until="1h")
+        self._client.grant_create("data-0", to="alice", until="1h", unrestricted=True)
 
 
 def _relays(stack: ExitStack, layout: Layout) -> dict[str, list[Distance]]:

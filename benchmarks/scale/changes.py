@@ -87,7 +87,9 @@ async def _changes(layout: Layout, places: Mapping[str, Sequence[Distance]]) -> 
             raise SystemExit("the local cluster's roster names no oldest release")
         for place in turns():
             found["floor"][place].append(await _ms(changes.ask()))
-            found["grant"][place].append(await _ms(client.grant_create("bench", to="alice", until="1h")))
+            found["grant"][place].append(
+                await _ms(client.grant_create("bench", to="alice", until="1h", unrestricted=True))
+            )
             (active,) = (each for each in await client.grants() if each.state == "active")
             found["grant_revoke"][place].append(await _ms(client.grant_revoke(active.id)))
             found["revoke"][place].append(await _revoke(client, subject := secrets.token_hex(32)))

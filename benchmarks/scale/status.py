@@ -131,7 +131,7 @@ async def _measure(layout: Layout, servers: list[int]) -> dict[str, object]:
             await asyncio.sleep(CHECKS_KEPT_SECONDS)
             found["checked_ms"].append(await _ms(client.status()))
         for _ in range(3):
-            await client.grant_create("other", to="alice", until="1d")
+            await client.grant_create("other", to="alice", until="1d", unrestricted=True)
             found["after_a_new_grant_ms"].append(await _ms(client.status()))
         working = sum(each.works for each in (await client.status()).prospects if each.not_after)
     medians = {name: statistics.median(each) for name, each in found.items()}

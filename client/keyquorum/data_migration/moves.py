@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from keyquorum.cluster.files.known_keys import KnownKeys, Location
+from keyquorum.cluster.files.own_keys import OwnKeys
 from keyquorum.cluster.progress import silent
 from keyquorum.cluster.session import Session
 from keyquorum.data import encryption
@@ -67,7 +68,8 @@ class Moves:
                 "this machine has no record of its folder",
                 next_step="Run `keyquorum service update DIR`.",
             )
-        folder = await asyncio.to_thread(read_service, Path(location.path), wheels_for)
+        own_keys = OwnKeys.of(self._session.profile)
+        folder = await asyncio.to_thread(read_service, Path(location.path), wheels_for, own_keys)
         folder = replace(folder, settings=await resolve(self._session, folder.settings))
         # A timer must not deploy work in progress.
         if await asyncio.to_thread(folder_digest, folder) != location.digest:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum.cluster.arguments import wrong
+from keyquorum.cluster.files.own_keys import OwnKeys
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.packages import wheels_for
@@ -69,10 +70,13 @@ class ArrayFolder(JobFolder):
         progress: ProgressCallback = silent,
         contents: Mapping[str, object] | None = None,
         key: str | None = None,
+        own_keys: OwnKeys | None = None,
     ) -> ArrayFolder:
-        found = read_folder(path, partial(wheels_for, progress=progress), contents)
+        found = read_folder(path, partial(wheels_for, progress=progress), contents, own_keys)
         digest = b"" if key is None else files_digest(found, key, progress)
-        return ArrayFolder(path, found.files, found.settings, digest=digest, read_at=found.read_at)
+        return ArrayFolder(
+            path, found.files, found.settings, digest=digest, read_at=found.read_at, left_out=found.left_out
+        )
 
     def __fspath__(self) -> str:
         return str(self.root)

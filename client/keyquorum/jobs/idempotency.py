@@ -26,7 +26,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.record_fields import write_given
 from keyquorum_core.encoding.transcript import H
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.attachments import SECRETS, SOFTWARE
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.unverified import hint, parts, to_verify
@@ -62,10 +62,11 @@ def files_digest(folder: JobFolder, key: str, progress: ProgressCallback) -> byt
     return H("keyquorum/v1/idempotency-files", _encoded(listed), call)
 
 
-def content_of(files: bytes, settings: JobSettings, key_id: str, resume: str = "") -> bytes:
-    """Covers what the caller asks for. It leaves out the times, and all that depends on the cluster's state.
+def content_of(files: bytes, settings: JobSettings, key_id: str, data: Mapping[str, str], resume: str = "") -> bytes:
+    """Covers what the caller asks for. It leaves out the times, the epoch, and what grants and policies add.
 
-    ``resume`` is the job whose checkpoint the caller has asked for."""
+    ``data`` has the digest of the data set at each path, because a name can later mean other data. ``resume``
+    is the job whose checkpoint the caller has asked for."""
     options = replace(settings.options, folder_of="", apart={}, executables="", pins={})
     asked: Mapping[str, object] = {
         "key": key_id,
@@ -76,7 +77,7 @@ def content_of(files: bytes, settings: JobSettings, key_id: str, resume: str = "
         "evidence": sorted(settings.evidence_types),
         "purposes": sorted(settings.purposes),
         "resources": asdict(settings.resources),
-        "data": dict(settings.data),
+        "data": dict(data),
         "allow_review": settings.allow_review,
         "private": settings.private,
         "options": write_given(options),
@@ -99,6 +100,8 @@ class Idempotency:
     secret: bytes = field(repr=False)
     content: bytes = field(repr=False)
     is_workload: bool = False
+    data: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """The data sets that ``content`` covers."""
 
     @staticmethod
     def of_key_file(identity: Identity, owner: str, key: str, content: bytes) -> Idempotency:
@@ -120,6 +123,13 @@ class Idempotency:
     def tag(self) -> bytes:
         """What the coordinator knows the key by."""
         return hmac.digest(self.secret, b"tag", "sha256")
+
+    def require_data(self, data: Mapping[str, str]) -> None:
+        """Raises :class:`StateError` (``STATE``) unless the job reads the data sets that its key covers."""
+        if data != self.data:
+            raise StateError(
+                Reason.STATE, "a data set was replaced while the job was submitted", next_step="Submit the job again."
+            )
 
     def after(self, job_id: str) -> Idempotency:
         """The key of the job that repeats this failed one. All callers that retry at once derive the same key."""
@@ -148,7 +158,7 @@ class Idempotency:
         if not hmac.compare_digest(to_verify(found[0]).idempotency_mac, self.mac(job.id, root)):
             raise RefusedError(
                 Reason.EXISTS,
-                f"job {job.id} has this idempotency key, with other files or settings",
+                f"job {job.id} has this idempotency key, with other files, data or settings",
                 next_step="Use a new key for a new job. To use this one again, cancel that job and delete it.",
                 details={"job": job.id},
             )

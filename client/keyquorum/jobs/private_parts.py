@@ -10,7 +10,9 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import io
+import json
 import secrets
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -35,6 +37,7 @@ from keyquorum_runtime.disk.atomic import replace_file
 
 _HEAD_BYTES: Final = 4 << 20  # the private part's name sorts before nearly all others
 _HEAD_SECONDS: Final = 10.0
+_LEFT_OUT: Final = ".left-out"
 
 
 class PrivateParts:
@@ -45,15 +48,23 @@ class PrivateParts:
 
     def keep(self, job: str, part: bytes, identity: Identity) -> None:
         """This blocks."""
-        nonce = secrets.token_bytes(12)
-        with suppress(OSError, KeyquorumError):
-            sealed = _cipher(identity, nonce).encrypt(nonce, part, job.encode())
-            replace_file(self._path(job), nonce + sealed, mode=0o600, durable=False)
+        _write(self._path(job), part, job, identity)
+
+    def keep_left_out(self, job: str, names: Sequence[str], identity: Identity) -> None:
+        """Remember which files of the job's folder were not sent. This blocks."""
+        _write(self._path(job, _LEFT_OUT), json.dumps(list(names)).encode(), job + _LEFT_OUT, identity)
+
+    def left_out(self, job: str, identity: Identity) -> list[str]:
+        """What :meth:`keep_left_out` got on this machine. This blocks."""
+        with suppress(OSError, InvalidTag, ValueError):
+            return list(json.loads(_read(self._path(job, _LEFT_OUT), job + _LEFT_OUT, identity)))
+        return []
 
     def forget(self, job: str) -> None:
         if JOB_ID.fullmatch(job):
-            with suppress(OSError):
-                self._path(job).unlink()
+            for path in (self._path(job), self._path(job, _LEFT_OUT)):
+                with suppress(OSError):
+                    path.unlink()
 
     def shown(self, job: Job, identity: Identity) -> Job:
         """The job with its whole manifest. This blocks."""
@@ -77,13 +88,24 @@ class PrivateParts:
     def _whole(self, job: str, manifest: Manifest, identity: Identity) -> Manifest:
         if manifest.options.private:
             with suppress(OSError, InvalidTag, ValueError, KeyquorumError):
-                data = self._path(job).read_bytes()
-                nonce, sealed = data[:12], data[12:]
-                return reveal(manifest, _cipher(identity, nonce).decrypt(nonce, sealed, job.encode()))
+                return reveal(manifest, _read(self._path(job), job, identity))
         return manifest
 
-    def _path(self, job: str) -> Path:
-        return self._folder / f"{job}.private"
+    def _path(self, job: str, suffix: str = ".private") -> Path:
+        return self._folder / f"{job}{suffix}"
+
+
+def _write(path: Path, content: bytes, bound: str, identity: Identity) -> None:
+    nonce = secrets.token_bytes(12)
+    with suppress(OSError, KeyquorumError):
+        sealed = _cipher(identity, nonce).encrypt(nonce, content, bound.encode())
+        replace_file(path, nonce + sealed, mode=0o600, durable=False)
+
+
+def _read(path: Path, bound: str, identity: Identity) -> bytes:
+    data = path.read_bytes()
+    nonce, sealed = data[:12], data[12:]
+    return _cipher(identity, nonce).decrypt(nonce, sealed, bound.encode())
 
 
 def _cipher(identity: Identity, nonce: bytes) -> AESGCM:

@@ -24,7 +24,7 @@ from keyquorum.jobs.idempotency import Idempotency
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.key_cache import RootCache
 from keyquorum.jobs.newest_epoch import EARLY_BYTES, NewestEpoch, OutdatedError
-from keyquorum.jobs.privacy import choose_form
+from keyquorum.jobs.privacy import choose_form, require_granted_form
 from keyquorum.jobs.private_parts import PrivateParts
 from keyquorum.jobs.queue import priority_of
 from keyquorum.jobs.separate_inputs import Apart
@@ -129,6 +129,8 @@ class JobSubmission:
             await epoch.at_hand(self._regions.roster)
             regions = await self._regions.spell(connection, order.settings.regions, session.profile)
             settings = await resolve(session, replace(order.settings, regions=regions))
+            if order.idempotency is not None:
+                order.idempotency.require_data(settings.options.data)
             settings = await GrantMethods(session).for_grants(order.folder, settings)
             return await choose_form(session, settings, self._regions)
 
@@ -167,6 +169,7 @@ class JobSubmission:
             provenance=order.provenance,
             new_key=team_key,
         )
+        require_granted_form(settings.code_grants, prepared.manifest, prepared.whole or prepared.manifest)
         return _SignedJob(replace(prepared, checkpoint=order.checkpoint), owner, epoch, record, apart, team_key)
 
     async def _team_key(self, epoch: NewestEpoch, record: KeyRecord) -> KeyToSeal:
@@ -277,6 +280,8 @@ class JobSubmission:
         self._cache.store(job.prepared.binding, key, job.owner.recipient)
         if job.prepared.private:
             self._private.keep(job.id, job.prepared.private, job.owner.identity)
+        if self._order.folder.left_out:
+            self._private.keep_left_out(job.id, self._order.folder.left_out, job.owner.identity)
 
 
 @dataclass(frozen=True, slots=True, repr=False)

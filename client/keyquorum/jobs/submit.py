@@ -32,6 +32,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.encoding.names import refuse_patterns
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.attachments import PRIVATE
 from keyquorum_core.job.candidates import CandidateKey
@@ -126,6 +127,7 @@ def prepare(
         twice = max(start, now - CLOCK_SKEW) + 2 * settings.resources.wall_seconds
         end = min(max(max(start, now) + DEFAULT_WINDOW, twice), min(start, now) + MAX_LIFETIME)
     _check_window(start, end, now)
+    refuse_patterns(settings.options.worker_images, "worker_images")
     manifest = Manifest(
         subjects=subjects,
         key_id=key_id,
@@ -149,7 +151,7 @@ def prepare(
     )
     whole, private = manifest, b""
     if settings.private:
-        manifest, private = conceal(whole)
+        manifest, private = conceal(whole, settings.salt)
     if new_key is not None:
         manifest = new_key.seal_into(manifest, owner)
         whole = replace(whole, options=replace(whole.options, sealed_key=manifest.options.sealed_key))

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import logging
-import os
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
+from keyquorum.cluster.files.own_keys import OwnKeys
 from keyquorum.jobs.folders.attachments.packages import Target, find_packages, wheels_for
 from keyquorum.jobs.folders.attachments.secrets import secrets_file
-from keyquorum.jobs.folders.folder import JobFolder, Wheels, check_bundle, walk
+from keyquorum.jobs.folders.folder import JobFolder, Wheels, check_bundle, secret_files, select_with
+from keyquorum.jobs.folders.selection.select import FileSelection
 from keyquorum.jobs.folders.settings import (
     ARCHITECTURE,
     CLASSIFICATION,
@@ -19,6 +19,7 @@ from keyquorum.jobs.folders.settings import (
     EVIDENCE,
     EXPORT_CONTROL,
     PACKAGES,
+    PATTERNS,
     PURPOSES,
     PYTHON,
     JobSettings,
@@ -74,6 +75,10 @@ class ServiceFile(SettingsTable):
     """The machine's Python, such as ``"3.12"``. Default: yours."""
     architecture: Annotated[str, ARCHITECTURE] = Target().architecture
     """The machine's processor. Default: yours."""
+    include: Annotated[tuple[str, ...], PATTERNS] = ()
+    """Files to [send](jobs.md#which-files-are-sent) although they are hidden or Git ignores them."""
+    exclude: Annotated[tuple[str, ...], PATTERNS] = ()
+    """Further files to leave out, as lines of a ``.gitignore``."""
     gpus: Annotated[int, integer(0, 64)] = 0
     """More than 0 shows all GPUs to the command."""
     stream: Annotated[bool, BOOLEAN] = False
@@ -84,8 +89,8 @@ class ServiceFile(SettingsTable):
     env: Annotated[Mapping[str, str], VARIABLES, WHAT_IT_GETS] = {}
     """An environment variable."""
     private: Annotated[bool | None, BOOLEAN, WHAT_IT_GETS] = None
-    """Whether only you and the worker read the command, the variables and the files' names. ``true`` refuses a service
-    that [needs a public manifest](../spec/manifest.md#private-manifests). Default: private wherever that works."""
+    """Whether only you and the worker read the command, the variables and the files' names. Only ``false`` makes the
+    manifest public, which [some policies need](../spec/manifest.md#private-manifests). Default: private."""
     secrets: Annotated[Mapping[str, str | Path], by_name(table(_SecretSource), read_secrets), WHAT_IT_GETS] = {}
     classification: Annotated[str, CLASSIFICATION, WHO_MAY_RUN] = ""
     """The kind of data, for the custodians' policies. Required."""
@@ -103,12 +108,14 @@ class ServiceFile(SettingsTable):
         return JobSettings(**shared, options=JobOptions(env=dict(self.env), stream=self.stream))
 
 
-def read_service(path: Path, wheels_of: Wheels = wheels_for) -> JobFolder:
+def read_service(
+    path: Path, wheels_of: Wheels = wheels_for, own_keys: OwnKeys | None = None, *, is_foreign: bool = False
+) -> JobFolder:
     """Raises :class:`MalformedError`, and the errors of :func:`keyquorum.jobs.folders.folder.read_folder`."""
-    fields = parse_toml(read_bytes(path / SERVICE_FILE, SERVICE_FILE), SERVICE_FILE, WrittenFloat)
-    written = read_table(ServiceFile, fields)
+    own_keys = own_keys or OwnKeys()
+    written = _read_settings(path)
     settings = written.job_settings()
-    _warn_of_any_guest(written.service.machines)
+    _require_named_guest(written.service.machines)
     service = replace(written.service, secrets=tuple(sorted(settings.secrets)))
     data = written.data_sets
     common = set.intersection(*({name.partition(".")[0] for name in machine} for machine in service.machines))
@@ -125,17 +132,15 @@ def read_service(path: Path, wheels_of: Wheels = wheels_for) -> JobFolder:
     ):
         if wrong:
             raise MalformedError(Reason.MALFORMED, f"{SERVICE_FILE} must have {what}")
-    apart = [Path(SERVICE_FILE), *(each for each in settings.secrets.values() if isinstance(each, Path))]
-    files = [secrets_file(settings.secrets, path)]
+    selection = select_service_files(path, own_keys, is_foreign=is_foreign)
+    selection.report()
+    files = [secrets_file(settings.secrets, path, own_keys), *selection.sent]
     options = replace(settings.options, service=service, egress=(ANYWHERE,))
     source = None if service.shared else find_packages(path, settings.packages)
     target = Target(settings.python, settings.architecture)
     if source is not None and (wheels := wheels_of(source, target)):
         files += wheels
-        apart += [source.absolute()] if source.is_dir() else []
         options = replace(options, packages=f"python-{target.python}", architecture=target.architecture)
-    if not service.shared:
-        files += walk(os.path.realpath(path), "", {os.path.realpath(path / each) for each in apart})
     check_bundle(files)
     settings = replace(
         settings,
@@ -148,10 +153,32 @@ def read_service(path: Path, wheels_of: Wheels = wheels_for) -> JobFolder:
     return JobFolder(path, tuple(sorted(files, key=lambda file: file.name.encode())), settings)
 
 
-def _warn_of_any_guest(machines: Iterable[Iterable[str]]) -> None:
+def select_service_files(path: Path, own_keys: OwnKeys, *, is_foreign: bool = False) -> FileSelection:
+    """Which of the folder's files are sent. A shared service has no command, and so no files."""
+    written = _read_settings(path)
+    if written.service.shared:
+        return FileSelection((), ())
+    settings = written.job_settings()
+    apart = {SERVICE_FILE: "the service's settings", **secret_files(settings)}
+    if (source := find_packages(path, settings.packages)) is not None and source.is_dir():
+        apart[str(source.absolute())] = "sent as packages"
+    return select_with(path, settings, own_keys, apart, is_foreign=is_foreign)
+
+
+def _read_settings(path: Path) -> ServiceFile:
+    fields = parse_toml(read_bytes(path / SERVICE_FILE, SERVICE_FILE), SERVICE_FILE, WrittenFloat)
+    return read_table(ServiceFile, fields)
+
+
+def _require_named_guest(machines: Iterable[Iterable[str]]) -> None:
+    """Azure's other registers name the paravisor, so any accepted guest could get the service's secrets."""
     for registers in machines:
-        on_azure = [each for each in registers if each.startswith("az-")]
-        if on_azure and not any(".pcr" in each for each in on_azure):
-            logging.getLogger("keyquorum").warning(
-                "warning: on Azure, only PCRs name the guest. Without them, any accepted guest can run this service"
+        on_azure = [register for register in registers if register.startswith("az-")]
+        if on_azure and not any(".pcr" in register for register in on_azure):
+            raise MalformedError(
+                Reason.MALFORMED,
+                f"a machine in {SERVICE_FILE} names no guest, so any guest on Azure could run this service",
+                expected="a PCR, such as az-snp-vtpm.pcr4",
+                actual=", ".join(on_azure),
+                next_step="Add the PCRs of your guest to that machine.",
             )

@@ -16,8 +16,14 @@ from keyquorum_core.encoding.record_fields import write_given, write_members
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import SOFTWARE
-from keyquorum_core.job.manifest import Manifest, Resources, Subject
+from keyquorum_core.job.manifest import PRIVATE_ENTRYPOINT, Manifest, Resources, Subject
 from keyquorum_core.job.options import JobOptions
+from keyquorum_core.job.private import split_private
+
+GRANT_SALT: Final = "0" * 64
+"""The salt of a private manifest under a grant that names code. The data's owner must get the same private part.
+
+A random one would hide nothing more, because the grant's code digest confirms the same guesses."""
 
 _MARK: Final = "c0de02"
 _WHEEL: Final = re.compile(r"([\w.]+)-[\w.+!-]+/[\w.+!-]+\.whl", re.ASCII)
@@ -71,6 +77,11 @@ class JobCode:
             purposes=manifest.purposes,
             options=manifest.options,
         )
+
+    def concealed(self) -> JobCode:
+        """The same code in a private manifest. The subject of its private part covers all that it no longer shows."""
+        subjects, options, _ = split_private(self.entrypoint, self.subjects, self.options, GRANT_SALT, frozenset())
+        return replace(self, entrypoint=PRIVATE_ENTRYPOINT, subjects=subjects, options=options)
 
     def digest(self, data_sha256: str) -> str:
         """The ``entrypoint_sha256`` for a grant of this data set."""

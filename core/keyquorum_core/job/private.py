@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar, Final
 
@@ -26,6 +27,7 @@ from keyquorum_core.job.manifest import (
     Manifest,
     Subject,
 )
+from keyquorum_core.job.options import JobOptions
 
 MAX_PRIVATE: Final = 768 << 10
 _TEXT: Final = text(r"[^\x00]{0,4096}")  # the revealed manifest has the exact rules
@@ -47,12 +49,22 @@ class _PrivatePart(JsonRecord):
 
 def conceal(manifest: Manifest, salt: str = "") -> tuple[Manifest, bytes]:
     """The manifest to sign, and its private part, which is SECRET. Raises :class:`MalformedError` (``TOO_LARGE``)."""
-    options, service = manifest.options, manifest.options.service
-    public = _public_names(manifest)
+    prepared = {entry.subject for entry in manifest.provenance}
+    subjects, options, part = split_private(manifest.entrypoint, manifest.subjects, manifest.options, salt, prepared)
+    return replace(manifest, subjects=subjects, entrypoint=PRIVATE_ENTRYPOINT, options=options), part
+
+
+def split_private(
+    entrypoint: tuple[str, ...], subjects: Iterable[Subject], options: JobOptions, salt: str, prepared: AbstractSet[str]
+) -> tuple[tuple[Subject, ...], JobOptions, bytes]:
+    """The subjects and the options that stay public, and the private part. ``prepared`` names prepared files."""
+    service = options.service
+    subjects = sorted(subjects)
+    public = prepared | _read_by_the_scheduler(subjects, options)
     part = _PrivatePart(
         salt=salt or secrets.token_hex(32),
-        subjects=tuple(each for each in manifest.subjects if each.name not in public),
-        entrypoint=manifest.entrypoint,
+        subjects=tuple(each for each in subjects if each.name not in public),
+        entrypoint=entrypoint,
         env={name: value for name, value in options.env.items() if name not in PUBLIC_VARIABLES},
         secrets=options.secrets if service is None else service.secrets,
         executables=options.executables,
@@ -65,22 +77,18 @@ def conceal(manifest: Manifest, salt: str = "") -> tuple[Manifest, bytes]:
             actual=len(part),
             next_step="Pack small files into one archive file in the bundle.",
         )
-    subjects = [each for each in manifest.subjects if each.name in public]
-    subjects.append(Subject(PRIVATE, hashlib.sha256(part).hexdigest()))
+    shown = [each for each in subjects if each.name in public]
+    shown.append(Subject(PRIVATE, hashlib.sha256(part).hexdigest()))
     service = service and replace(service, secrets=())
     env = {name: value for name, value in options.env.items() if name in PUBLIC_VARIABLES}
-    options = replace(options, private=True, env=env, secrets=(), executables="", service=service)
-    return replace(manifest, subjects=tuple(subjects), entrypoint=PRIVATE_ENTRYPOINT, options=options), part
+    return tuple(shown), replace(options, private=True, env=env, secrets=(), executables="", service=service), part
 
 
-def _public_names(manifest: Manifest) -> set[str]:
-    """Policies read which files were prepared. The scheduler reads the software, and whether there are secrets."""
-    options = manifest.options
-    names = {entry.subject for entry in manifest.provenance}
+def _read_by_the_scheduler(subjects: Iterable[Subject], options: JobOptions) -> set[str]:
+    """The scheduler reads the software, and whether there are secrets."""
+    names = {SECRETS} if options.secrets else set()
     if options.packages or options.image:
-        names.update(each.name for each in manifest.subjects if each.name.startswith(SOFTWARE))
-    if options.secrets:
-        names.add(SECRETS)
+        names.update(each.name for each in subjects if each.name.startswith(SOFTWARE))
     return names
 
 

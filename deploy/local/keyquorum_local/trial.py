@@ -270,7 +270,7 @@ def _foreign_service(path: Path, progress: ProgressCallback) -> JobFolder:
             _require_plain(path, str(source.relative_to(path)))
             return wheels_for(source, target) if source.is_dir() else _pinned_wheels(source, target, progress)
 
-        return read_service(path, wheels)
+        return read_service(path, wheels, is_foreign=True)
 
 
 def _pinned_wheels(source: Path, target: Target, progress: ProgressCallback) -> list[FolderFile]:

@@ -68,7 +68,7 @@ async def test_a_grant_enters_no_key_that_a_member_has_named(scene, tmp_path, mo
         false = make_header(real.description, key, await alice.key_export("key-2"), signer)
 
         with find_header(scene, false):
-            await alice.grant_create(real.digest, to="bob", until="1d")
+            await alice.grant_create(real.digest, to="bob", until="1d", unrestricted=True)
         assert (await alice.data_push(tmp_path / "d.kqs")).key_id == "key-1"
         await fails(Reason.UNKNOWN_KEY, (await DataSetChanges.of(alice._session)).name(false))
 

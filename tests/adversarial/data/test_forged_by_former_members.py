@@ -49,7 +49,7 @@ async def test_list_and_show_confirm_names(scene, tmp_path, monkeypatch, caplog)
                 with pytest.raises(KeyquorumError, match="another data set"):
                     await call("d")
             with pytest.raises(KeyquorumError, match="another data set"):
-                await alice.grant_create(false.digest, to="bob", until="1d")
+                await alice.grant_create(false.digest, to="bob", until="1d", unrestricted=True)
         everywhere(monkeypatch, false, complete=False)
         with pytest.raises(KeyquorumError, match="another data set"):
             await alice.data_set("d")

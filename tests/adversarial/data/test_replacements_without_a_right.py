@@ -79,7 +79,7 @@ async def test_a_repeated_removal_ends_no_later_grant(scene, tmp_path, monkeypat
         await alice.data_remove("d")
         *_, removal = (each for each in seen if peek_bulletin(each.content).kind == DataSetValue.KIND)
         await alice.data_push(tmp_path / "d.kqs")
-        await alice.grant_create("d", to="bob", until="1d")
+        await alice.grant_create("d", to="bob", until="1d", unrestricted=True)
         await ChangesStub(channel(scene)).Enter(removal)
         assert [each.state for each in await alice.grants()] == ["active"]
 

@@ -54,7 +54,9 @@ async def test_two_of_five_renew_no_lease_on_data_of_the_present_epoch(scene, tm
     await grow(scene)
     async with connect(scene) as alice, bobs_profile(scene) as bob:
         await push(scene, alice, tmp_path)
-        grant = await alice.grant_create("d", to="bob", until="1d", identity=c.folder / "bob.pub.json")
+        grant = await alice.grant_create(
+            "d", to="bob", until="1d", identity=c.folder / "bob.pub.json", unrestricted=True
+        )
         folder = job_folder(tmp_path / "job", {"main.py": MAIN})
         with (folder / "job.toml").open("a") as file:
             file.write(f'[data]\n{grant.grant.data_sha256} = "/data/d"\n')

@@ -71,7 +71,7 @@ async def test_an_owners_old_change_ends_no_later_right(scene, folder, tmp_path,
     async with connect(scene) as client:
         if right == "grant":
             await client.data_push(tmp_path / "d.kqs")
-            await client.grant_create("d", to="bob", until="1d")
+            await client.grant_create("d", to="bob", until="1d", unrestricted=True)
         else:
             await client.service_create(folder, **TERMS)
         await scene.wire.replay(calls, scene.running.caller("owner", "alice").channel)

@@ -60,7 +60,7 @@ async def test_another_list_ends_no_grant(scene, tmp_path, other):
     keys, name = (Owners(scene).new("alice"), "d") if other == "identity" else (scene.committee.owner, "e")
     async with connect(scene) as client:
         await push(scene, client, tmp_path)
-        made, last = await client.grant_create("d", to="bob", until="1d"), ""
+        made, last = await client.grant_create("d", to="bob", until="1d", unrestricted=True), ""
         for digest in (made.grant.data_sha256, "a" * 64):
             value = DataSetValue(owner="alice", identity=keys.identity.public, name=name, digest=digest)
             last = await enter(scene, client, keys, value, last)

@@ -23,7 +23,7 @@ async def test_an_update_under_the_givers_name_spares_the_heirs_rights(owners, f
         with owners.scene.wire.record("Services/List") as calls:
             (own,) = await alice.services()
         await push(owners.scene, alice, tmp_path)
-        grant = await alice.grant_create("d", to="bob", until="1d")
+        grant = await alice.grant_create("d", to="bob", until="1d", unrestricted=True)
     service = peek_manifest(calls[0].answers[0].services[0].manifest), bytes.fromhex(own.manifest_sha256)
     listed = tuple(ListedService(x, int(time.time()) + 9999) for x in (revocation_id(service[1]), grant.id))
     value = ServiceValue(owner="dora", identity=dora.identity.public, name="model", services=listed)

@@ -52,8 +52,8 @@ def test_a_grant_that_goes_on_is_not_reported_as_replaced(room, caplog, differs)
     first, second = {"regions": room.running.region}, {"regions": "JP"}
     if differs == "code":
         first, second = ({"entrypoint_sha256": ward.grant_digest(x)} for x in (leaky, fixed))
-    ward.grant_create(differs, to="alice", until="1d", **first)
-    new = ward.grant_create(differs, to="alice", until="1d", **second)
+    ward.grant_create(differs, to="alice", until="1d", unrestricted=True, **first)
+    new = ward.grant_create(differs, to="alice", until="1d", unrestricted=True, **second)
     assert (new.state, new.replaces) == ("active", ())
     assert "replaces grant" not in caplog.text
     assert copied(room, leaky) == b"Patient of ward"
@@ -61,7 +61,7 @@ def test_a_grant_that_goes_on_is_not_reported_as_replaced(room, caplog, differs)
 
 def test_a_revoked_grant_is_not_reported_as_replaced(room, caplog):
     pushed(room, "again")
-    create = partial(room.ward.grant_create, "again", to="alice", until="1d")
+    create = partial(room.ward.grant_create, "again", to="alice", until="1d", unrestricted=True)
     room.ward.grant_revoke(create().id)
     second = create()
     assert second.replaces == ()
@@ -74,7 +74,7 @@ def test_a_revoked_grant_is_not_reported_as_replaced(room, caplog):
 
 def test_the_list_shows_which_grant_gives_the_plaintext(room, capsys):
     for decrypt in (False, True):
-        room.clinic.grant_create("set", to="ward", until="1d", decrypt=decrypt)
+        room.clinic.grant_create("set", to="ward", until="1d", decrypt=decrypt, unrestricted=True)
         list_grants(room.profiles["clinic"])
         assert ("decrypt  allowed on ward's own machine" in capsys.readouterr().out) is decrypt
 
@@ -85,7 +85,7 @@ def test_a_short_id_is_refused_with_the_way_to_the_whole_one(room):
 
 
 def test_the_status_advises_to_revoke_a_grant_to_a_removed_owner(room):
-    grant = room.clinic.grant_create("set", to="gone", until="1d", identity="ab" * 32)
+    grant = room.clinic.grant_create("set", to="gone", until="1d", identity="ab" * 32, unrestricted=True)
     assert "removed on purpose, revoke the grants to it" in str(room.clinic.status().prospects)
     room.clinic.grant_revoke(grant.id)
 

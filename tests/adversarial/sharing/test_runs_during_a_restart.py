@@ -43,7 +43,7 @@ async def test_the_job_completes_with_its_only_run(scene, tmp_path, scratch, mon
     try:
         async with connect(scene) as alice, bobs_profile(scene) as bob:
             await push(scene, alice, tmp_path)
-            made = await alice.grant_create("d", to="bob", until="1d", runs=1)
+            made = await alice.grant_create("d", to="bob", until="1d", runs=1, unrestricted=True)
             folder = job_folder(tmp_path / "job")
             with (folder / "job.toml").open("a") as file:
                 file.write(f'[data]\n{made.grant.data_sha256} = "/data/d"\n')

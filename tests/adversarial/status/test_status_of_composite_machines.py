@@ -2,7 +2,6 @@
 
 import pytest
 
-from keyquorum.services.folder import _warn_of_any_guest
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.job.service import Service
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
@@ -261,11 +260,3 @@ def test_a_guest_ends_with_the_grace_period_of_its_pcr(world, monkeypatch, name)
     )
     world.wait(end + 60)
     agree(world, thing)
-
-
-@pytest.mark.parametrize(
-    ("register", "warns"), [("az-snp-vtpm.image", True), ("az-snp-vtpm.pcr4", False), ("tdx.image", False)]
-)
-def test_an_owner_is_warned_of_a_machine_that_names_no_guest(caplog, register, warns):
-    _warn_of_any_guest([{register: ""}])
-    assert ("any accepted guest" in caplog.text) == warns

@@ -41,7 +41,7 @@ def own(tmp_path_factory):
         with running.connect() as client:
             client.key_create(KEY)
             push(running, client, write(root / "cohort", {"rows.csv": "1,2"}), "cohort")
-            client.grant_create("cohort", to="alice", until="3d", runs=2)
+            client.grant_create("cohort", to="alice", until="3d", runs=2, unrestricted=True)
             client.service_create(describe(root / "model", "model"), key=KEY, until="12d")
         yield running
 

@@ -1,6 +1,5 @@
 """Real jobs and a real service carry marks. No node's folder or log shows them, and their owner still sees them."""
 
-import logging
 import shutil
 
 import pytest
@@ -64,22 +63,22 @@ def test_no_node_sees_a_mark_and_the_owner_does(running, tmp_path):
         assert client.job(jobs[1]).manifest.entrypoint == COMMAND
 
 
-def test_a_policy_that_reads_names_gets_a_public_manifest_and_the_owner_a_warning(running, job, caplog):
+def test_a_policy_that_reads_names_needs_the_owners_wish_for_a_public_manifest(running, job):
     rule = '@id("raw") forbid(principal, action, resource is Job) when { resource.unprepared.contains("raw.csv") };'
     given = {"key": running.key, "regions": [running.region]}
 
     def is_refused():
         with running.connect() as client:
             try:
-                client.cancel(client.submit(job, private=True, **given).id)
+                client.cancel(client.submit(job, **given).id)
             except keyquorum.RefusedError as error:
                 return "cannot be private: the policy for research reads the names" in error.message
         return False
 
     with deciding(running, operator_of(running), rule, *(name for name, _ in running.layout.custodians)):
         eventually(is_refused, "the custodians state their new policy")
-        with running.connect() as client, caplog.at_level(logging.WARNING, "keyquorum"):
-            submitted = client.submit(job, **given)
+        with running.connect() as client:
+            submitted = client.submit(job, private=False, **given)
             client.result(submitted.id).close()
-        assert (submitted.job.concealed, "are not secret" in caplog.text) == (None, True)
+        assert submitted.job.concealed is None
     eventually(lambda: not is_refused(), "the custodians state their old policy")

@@ -94,7 +94,7 @@ def test_a_data_set_loses_its_name_although_the_coordinator_hides_it(running, de
     owner, name, sealed = deceived.honest, f"hidden-{secrets.token_hex(4)}", tmp_path / "hidden.kqs"
     owner.encrypt(running.key, job, sealed, classification="research", name=name)
     stored = owner.data_push(sealed)
-    owner.grant_create(name, to=owner.profile.principal("owner").name, until="1h")
+    owner.grant_create(name, to=owner.profile.principal("owner").name, until="1h", unrestricted=True)
     waiting = owner.cancel(owner.submit(job, key=running.key, regions=["ch"]))
     topic = data_set_topic(waiting.manifest.owner_identity, waiting.owner, name)
     with deceived.liar.refusing(GET, 0, StateError(Reason.NOT_FOUND, "no")):

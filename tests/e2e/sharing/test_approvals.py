@@ -59,7 +59,8 @@ def test_a_job_waits_for_its_approval_and_runs(people, guarded, job):
     assert "  reason: 'ticket 7'" in request.changes
     refused(alice.approve, request.digest)
     assert hospital.approve(request.digest).approved_by == ("hospital",)
-    with alice.result(submitted.result(60).id) as result:
+    assert submitted.result(60).job.concealed is not None
+    with alice.result(submitted.result().id) as result:
         assert result.exit_code == 0
     refused(derive, alice)
 

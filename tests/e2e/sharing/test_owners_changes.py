@@ -56,7 +56,7 @@ def test_a_name_never_means_a_withdrawn_data_set(running, client, tmp_path, job,
     sql(running, "UPDATE data_sets SET digest = ?, header = ? WHERE name = ?", digest, header, name)
     reason = Reason.DIGEST if later == "replaced" else Reason.NOT_FOUND
     for data in (name, digest):
-        refused(reason, lambda data=data: client.grant_create(data, to="alice", until="1h"))
+        refused(reason, lambda data=data: client.grant_create(data, to="alice", until="1h", unrestricted=True))
     refused(reason, client.data_pull, name, tmp_path / "pulled.kqs")
     with (job / "job.toml").open("a") as file:
         file.write(f'[data]\n{name} = "/data"\n')
@@ -69,7 +69,7 @@ def test_a_new_grant_replaces_those_that_the_same_job_could_use(running, client,
 
     def grant(**limits):
         with running.connect() as own:
-            return own.grant_create("narrowed", to="alice", until="1h", **limits)
+            return own.grant_create("narrowed", to="alice", until="1h", unrestricted=True, **limits)
 
     with ThreadPoolExecutor(3) as pool:  # simultaneous changes of one topic
         ch, de, eu = pool.map(lambda region: grant(regions=[region]), ["CH", "DE", "eu"])
@@ -107,7 +107,7 @@ def test_a_revoked_name_ends_the_services_that_the_coordinator_hides(running, cl
 
 def test_commands_say_who_is_missing_and_custodians_catch_up(running, client, tmp_path, caplog):
     pushed(running, client, tmp_path, "outage")
-    first = client.grant_create("outage", to="alice", until="1h", regions=["CH"])
+    first = client.grant_create("outage", to="alice", until="1h", regions=["CH"], unrestricted=True)
     away = [running.cluster.custodians[name] for name in ("is-1", "jp-1")]
     away[0].stop()
     with pytest.raises(keyquorum.KeyquorumError, match=r"is committed, and in force everywhere by .*is-1") as caught:
@@ -115,7 +115,7 @@ def test_commands_say_who_is_missing_and_custodians_catch_up(running, client, tm
     assert (caught.value.reason, caught.value.details["outcome"]) == (Reason.NO_QUORUM, "decided")
     away[1].stop()
     with caplog.at_level(logging.WARNING, "keyquorum"):
-        second = client.grant_create("outage", to="alice", until="1h", regions=["DE"])
+        second = client.grant_create("outage", to="alice", until="1h", regions=["DE"], unrestricted=True)
     assert second.state == "pending"
     assert "not committed yet" in caplog.text
     running.cluster.start(away)
@@ -132,7 +132,10 @@ def test_commands_say_who_is_missing_and_custodians_catch_up(running, client, tm
 
 def test_a_restored_coordinator_lists_what_was_ended_after_its_backup(running, client, tmp_path):
     pushed(running, client, tmp_path, "restored")
-    grants = [client.grant_create("restored", to="alice", until="1h", regions=[each]) for each in ("CH", "DE")]
+    grants = [
+        client.grant_create("restored", to="alice", until="1h", regions=[each], unrestricted=True)
+        for each in ("CH", "DE")
+    ]
     names = "ends-later", "goes-on"
     for name in names:
         client.service_create(describe(tmp_path / name, name), key=running.key, until="1h")

@@ -141,7 +141,7 @@ def test_an_owner_hands_over_data_a_grant_and_a_service_and_is_removed(own, job,
         erin.push(old, tmp_path, "cohort", "rows")
         notes = write(tmp_path, {"notes": "her notes"}) / "notes"
         old.encrypt(KEY, notes, tmp_path / "notes.kqd", classification="research", data_key=True)
-        grant = old.grant_create("cohort", to="alice", until="1h")
+        grant = old.grant_create("cohort", to="alice", until="1h", unrestricted=True)
         service = old.service_create(describe(tmp_path / "model", "model"), key=KEY, until="1h")
         with bob.connect("erin") as early:
             refused(Reason.UNKNOWN_OWNER, early.data_sets)
@@ -180,7 +180,7 @@ def test_an_owner_hands_over_data_a_grant_and_a_service_and_is_removed(own, job,
         assert (read(heir, tmp_path, "cohort"), result_of(heir, own, copying(job, "cohort"))) == ("rows", "rows")
         heir.grant_revoke(grant.id)
         refused(Reason.REVOKED, lambda: result_of(grantee, own, copying(job, "erin/cohort")))
-        heir.grant_create("cohort", to="alice", until="1h")
+        heir.grant_create("cohort", to="alice", until="1h", unrestricted=True)
         assert result_of(grantee, own, job) == "rows"
         newer = heir.service_update(tmp_path / "model")
         assert {each.id: each.state for each in heir.services()} == {service.id: "revoked", newer.id: "active"}
@@ -216,7 +216,7 @@ def test_a_revoked_owner_changes_nothing(own, tmp_path, capfd):
     frank = Person(own, "frank")
     with frank.connect() as client:
         frank.push(client, tmp_path, "scans", "the only copy")
-        grant = client.grant_create("scans", to="alice", until="1h")
+        grant = client.grant_create("scans", to="alice", until="1h", unrestricted=True)
         service = client.service_create(describe(tmp_path / "model", "model"), key=KEY, until="1h")
         in_ledger = hashlib.sha256(frank.identity.public.to_bytes()).hexdigest()
         assert frank.run(capfd, "revoke", "owner", in_ledger, "--reason", "has left")["changes"] == [
@@ -301,7 +301,7 @@ def test_an_heir_learns_what_was_not_passed_on_and_signs_it_again(own, job, tmp_
         stored = mia.push(client, tmp_path, "scans", "new")
         for name in ("notes", "drafts"):
             mia.push(client, tmp_path, name, "hers")
-        grant = client.grant_create("scans", to="alice", until="1h")
+        grant = client.grant_create("scans", to="alice", until="1h", unrestricted=True)
         service = client.service_create(tmp_path / "model", key=KEY, until="1h")
         client.transfer("nora")
     said = nora.run(capfd, "identity", "accept", "mia", "--yes", as_json=False)
@@ -337,8 +337,11 @@ def test_an_heir_learns_what_was_not_passed_on_and_signs_it_again(own, job, tmp_
         for listed, right in (heir.grants(), grant), (grantee.grants(), grant), (heir.services(), service):
             assert [each.state for each in listed if each.id == right.id] == ["not passed on"]
         assert read(heir, tmp_path, "notes") == "hers"
-        refused(Reason.DIGEST, lambda: heir.grant_create("scans", to="alice", until="1h"))
-        again = heir.grant_create(stored.digest, to="alice", until="1h"), heir.service_update(tmp_path / "model")
+        refused(Reason.DIGEST, lambda: heir.grant_create("scans", to="alice", until="1h", unrestricted=True))
+        again = (
+            heir.grant_create(stored.digest, to="alice", until="1h", unrestricted=True),
+            heir.service_update(tmp_path / "model"),
+        )
         eventually(lambda: are("works", *again), "the heir's own rights count", 60)
         assert result_of(grantee, own, copying(job, "mia/scans")) == "new"
         heir.data_pull(stored.digest, tmp_path / "scans.kqs")

@@ -375,7 +375,7 @@ def test_a_grant_lets_another_owner_pull_and_decrypt(team, tmp_path):
     alice, sealed = team.client, tmp_path / "shared.kqs"
     alice.encrypt(KEY, plain(tmp_path, "a"), sealed, name="shared", **RESEARCH)
     alice.data_push(sealed)
-    alice.grant_create("shared", to="hospital", until="1h")
+    alice.grant_create("shared", to="hospital", until="1h", unrestricted=True)
     with keyquorum.connect(team.own_profile, passphrase=PASSPHRASE) as hospital:
         assert "--decrypt" in refused(Reason.UNKNOWN_OWNER, hospital.decrypt, sealed, tmp_path / "b").next_step
         refused(Reason.UNKNOWN_OWNER, hospital.data_pull, "alice/shared", tmp_path / "pulled.kqs")

@@ -80,7 +80,9 @@ def test_a_laboratory_analyses_a_hospitals_cohort_and_gets_only_the_granted_outp
             return hospital(f"grant create cohort --to alice {limits}")["id"]
 
         refused(Reason.NOT_FOUND, submit)
-        unknown = hospital("grant create cohort --to alicia --expires 1h", error="UNKNOWN_OWNER")["error"]
+        unknown = hospital("grant create cohort --to alicia --expires 1h --unrestricted", error="UNKNOWN_OWNER")[
+            "error"
+        ]
         assert {"alice", "hospital"} <= set(unknown["expected"].split(", "))
         (job / "main.py").chmod(0o755)
         granted = grant(more="--runs 1")
@@ -135,6 +137,7 @@ def test_a_job_is_packed_offline_and_a_courier_without_the_key_file_carries_it(
     courier.write_text(profile.read_text().replace("hospital.key.json", "missing.key.json"))
     inside = f"--to demo.kqpub --identity {root}/hospital.key.json"
     hospital(f"key export {running.key} --out demo.kqpub", courier)
+    (job / "job.toml").write_text("private = false\n" + (job / "job.toml").read_text())  # for `job verify --folder`
     packed = hospital(f"job pack job --region {running.region} --out job.kqj {inside}", None)["job_id"]
     assert hospital(f"job verify job.kqj --owner {root}/hospital.pub.json --folder job", None)["job_id"] == packed
     hospital(f"job verify job.kqj --owner {root}/alice.pub.json", None, "SIGNATURE")

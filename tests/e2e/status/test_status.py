@@ -39,7 +39,7 @@ def site(tmp_path_factory):
             alice.key_create(KEY)
             for name in ("cohort", "weights"):
                 push(running, alice, write(folder, {name: "some data"}) / name, name)
-            alice.grant_create("cohort", to="hospital", until="40d")
+            alice.grant_create("cohort", to="hospital", until="40d", unrestricted=True)
             alice.service_create(
                 describe(folder / "s", "model", 'shared = true\ndata = ["weights"]'), key=KEY, until="9d"
             )

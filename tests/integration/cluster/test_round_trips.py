@@ -204,14 +204,17 @@ async def test_a_grant_whose_early_reading_is_outdated_keeps_the_other_change(sc
 
         async def grant_first(_):
             interleaving.end()
-            made.append(await other.grant_create("cohort", to="bob", identity="b" * 64, until="1h"))
+            made.append(await other.grant_create("cohort", to="bob", identity="b" * 64, until="1h", unrestricted=True))
 
         interleaving = scene.wire.rewrite_requests("Changes/Enter", grant_first)
         with waiting_for_each_other(scene, "Sealing/FindData", "Sealing/ListGrants"):
-            made.append(await client.grant_create("cohort", to="carol", identity="c" * 64, until="1h"))
+            made.append(
+                await client.grant_create("cohort", to="carol", identity="c" * 64, until="1h", unrestricted=True)
+            )
         with scene.wire.record("Sealing/ListGrants") as pages:
             again = [
-                await client.grant_create("cohort", to=to, identity=to[0] * 64, until="2h") for to in ("bob", "carol")
+                await client.grant_create("cohort", to=to, identity=to[0] * 64, until="2h", unrestricted=True)
+                for to in ("bob", "carol")
             ]
     assert [record.replaces for record in again] == [(record.id,) for record in made]
     assert len(pages) == len(again)

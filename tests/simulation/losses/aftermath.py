@@ -48,7 +48,9 @@ def lose_later_pushes(history, new_data):
     cluster, model = history.cluster, history.model
     heal(history)
     _push_report(history, "first")
-    grant = _must(history, "alice", lambda client: client.grant_create("d0", to="bob", until="30d", runs=3))
+    grant = _must(
+        history, "alice", lambda client: client.grant_create("d0", to="bob", until="30d", runs=3, unrestricted=True)
+    )
     back_up(history, cluster.custodians)
     back_up_coordinator(history)
     push(history, "alice", model.things["k0"], new_data)
@@ -90,7 +92,9 @@ def lose_counted_runs(history):
     """A new coordinator cannot count the runs of an earlier grant. A grant without that limit goes on."""
 
     def grant(to, runs):
-        return _must(history, "alice", lambda client: client.grant_create("d0", to=to, until="30d", runs=runs)).id
+        return _must(
+            history, "alice", lambda client: client.grant_create("d0", to=to, until="30d", runs=runs, unrestricted=True)
+        ).id
 
     counted, unlimited = grant("bob", 3), grant("carol", 0)
     replace_coordinator(history, "current")

@@ -32,7 +32,7 @@ async def granted(scene, tmp_path, **terms):
     """A job folder that uses a new data set of alice, which bob may use."""
     async with connect(scene) as alice:
         await push(scene, alice, tmp_path)
-        made = await alice.grant_create("d", to="bob", until="1d", **terms)
+        made = await alice.grant_create("d", to="bob", until="1d", unrestricted=True, **terms)
     folder = job_folder(tmp_path / "job")
     with (folder / "job.toml").open("a") as file:
         file.write(f'[data]\n{made.grant.data_sha256} = "/data/d"\n')

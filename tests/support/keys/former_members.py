@@ -53,7 +53,7 @@ async def refusals_of_a_previous_owners_header(owners, folder, monkeypatch):
         (folder / "p").write_text("x")
         await bob.encrypt("key-1", folder / "p", folder / "d.kqs", name="d", classification="personal")
         await bob.data_push(folder / "d.kqs")
-        await alice.grant_create("d", to="bob", until="1d")
+        await alice.grant_create("d", to="bob", until="1d", unrestricted=True)
         everywhere(monkeypatch, await _seal_as(old, alice, folder))
         return [await _refusal(client, "d") for client in (alice, bob)]
 

@@ -190,11 +190,6 @@ def test_a_folder_with_links_or_devices_is_refused(tmp_path: Path, kind: str) ->
     assert caught.value.reason is Reason.BUNDLE
 
 
-def test_hidden_files_stay_behind(tmp_path: Path) -> None:
-    folder = job_folder(tmp_path / "job", {"main.py": b"", ".env": b"secret", "__pycache__/x.pyc": b"", "a/b.txt": b""})
-    assert [file.name for file in read_folder(folder).files] == ["a/b.txt", "main.py"]
-
-
 @pytest.mark.parametrize(
     "text",
     ["entrypoint = 3", "unknown = 1", "[resources]\ncpus = 1.5", "[resources]\nram = 1", "not toml", "regions = []"],

@@ -6,14 +6,14 @@ import os
 import pytest
 
 from keyquorum.jobs.folders.attachments.file import FolderFile
-from keyquorum.jobs.folders.folder import walk
+from keyquorum.jobs.folders.selection.select import SelectionRules, select_files
 from keyquorum.jobs.folders.stamps import stamp_of
 
 
 @pytest.fixture
 def file(tmp_path):
     (tmp_path / "input").write_bytes(b"before")
-    (found,) = walk(str(tmp_path), "", set())
+    (found,) = select_files(tmp_path, SelectionRules()).sent
     if not stamp_of(found):
         pytest.skip("the temporary folder's file system gives no stamps")
     return found

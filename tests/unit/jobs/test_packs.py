@@ -9,7 +9,7 @@ import pytest
 
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.packs import pack
-from keyquorum.jobs.folders.folder import walk
+from keyquorum.jobs.folders.selection.select import SelectionRules, select_files
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.artifact import EncryptingWriter
 from keyquorum_core.job.attachments import PACKS
@@ -36,7 +36,9 @@ def bundle_of(files, executable=()):
 
 
 def only_pack(folder):
-    (packed,) = (file for file in pack(list(walk(str(folder), "", set()))) if file.name.startswith(PACKS))
+    (packed,) = (
+        file for file in pack(list(select_files(folder, SelectionRules()).sent)) if file.name.startswith(PACKS)
+    )
     return packed
 
 

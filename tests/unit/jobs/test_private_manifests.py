@@ -6,9 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.jobs.folders.settings import JobSettings
-from keyquorum.jobs.privacy import with_form
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import Reason
 from keyquorum_core.job import manifest as m
 from keyquorum_core.job.artifact import EncryptingWriter
 from keyquorum_core.job.attachments import PRIVATE, SECRETS, SOFTWARE
@@ -98,21 +96,3 @@ def test_the_private_part_is_found_in_its_bundle(names):
         assert find_private(key, sink, b"bound") == PRIVATE.encode()
     else:
         refused(Reason.BUNDLE, find_private, key, sink, b"bound")
-
-
-@pytest.mark.parametrize(
-    ("wish", "reader", "outcome"),
-    [
-        (None, "", (True, 2, False)),
-        (None, "a grant names the code", (False, 2, True)),
-        (False, "a grant names the code", (False, 2, False)),
-        (True, "a grant names the code", "a grant names the code"),
-    ],
-)
-def test_a_manifest_is_public_only_with_a_warning_or_by_its_owners_wish(wish, reader, outcome, caplog):
-    if isinstance(outcome, str):
-        with pytest.raises(KeyquorumError, match=outcome):
-            with_form(JobSettings(private=wish), reader)
-        return
-    chosen = with_form(JobSettings(private=wish), reader)
-    assert (chosen.private, chosen.options.version, "not secret" in caplog.text) == outcome

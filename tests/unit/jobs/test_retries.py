@@ -51,7 +51,7 @@ sys.stdout.buffer.write(pickle.dumps((digest, pickle.dumps(energy))))
 
 def test_the_bytes_of_tags_and_macs_are_pinned(tmp_path):
     folder = read_folder(write(tmp_path, {"main.py": "print(1)", "job.toml": '[env]\nN = "1"'}))
-    content = content_of(files_digest(folder, "night 1", silent), folder.settings, "demo")
+    content = content_of(files_digest(folder, "night 1", silent), folder.settings, "demo", {})
     owner = Idempotency.of_key_file(Identity.from_seeds(bytes(32), bytes([1]) * 32), "alice", "night 1", content)
     workload = Idempotency.of_workload("billing", "alice", "night 1", content)
     values = [value.hex()[:16] for each in (owner, workload) for value in (each.tag, each.mac("a" * 26, bytes(32)))]

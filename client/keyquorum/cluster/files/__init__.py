@@ -9,6 +9,7 @@
 - ``authorities``: reads a file of trusted certificate authorities
 - ``streams``: reads and writes a path or an open file
 - ``keyfiles``: key files of owners and operators
+- ``own_keys``: recognises the caller's keys among other files
 - ``key_agent``: holds an unlocked key file for a limited time
 - ``verified_facts``: remembers what was verified before
 - ``closed_epochs``: remembers which epochs take no new data

@@ -11,6 +11,7 @@ from io import BytesIO, FileIO, RawIOBase
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from keyquorum.cluster.files.own_keys import OwnKeys
 from keyquorum_core.datasets.listing import ListedFile, encode_listing
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
@@ -32,12 +33,14 @@ def _stamp(found: os.stat_result) -> tuple[int, ...]:
 class Plaintext(RawIOBase):
     """The plaintext of the regular file or folder at ``path``.
 
-    Symbolic links are followed inside the folder. Raises :class:`RefusedError` (``BUNDLE``) for other links and for
-    special files, and :class:`UnavailableError` (``NOT_FOUND``).
+    Symbolic links are followed inside the folder. Raises :class:`RefusedError` (``BUNDLE``) for other links, for
+    special files and for a folder with ``own_keys``, which a grant would give away.
+    Raises :class:`UnavailableError` (``NOT_FOUND``).
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, own_keys: OwnKeys | None = None) -> None:
         self._open: FileIO | None = None
+        self._own_keys = own_keys or OwnKeys()
         self._files: list[_File] = []
         self.layout = "folder" if path.is_dir() else "file"
         try:
@@ -65,6 +68,7 @@ class Plaintext(RawIOBase):
                 entries.append(ListedFile(name, 0, same_as=first[path]))
                 continue
             found = os.stat(path)
+            self._own_keys.require_no_copy(name, path, found.st_size)
             entries.append(ListedFile(name, found.st_size, bool(found.st_mode & stat.S_IXUSR)))
             self._files.append(_File(path, found.st_size, _stamp(found)))
         return encode_listing(entries)

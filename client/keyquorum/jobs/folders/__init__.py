@@ -2,6 +2,7 @@
 
 - ``folder``: reads a job from a folder
 - ``settings``: reads job.toml
+- ``selection``: decides which files leave the machine
 - ``foreign``: reads another party's folder, and runs nothing
 - ``code``: describes a folder for the code digest of a grant
 - ``attachments``: secrets, packages, images and packs of small files

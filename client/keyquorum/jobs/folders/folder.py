@@ -1,21 +1,17 @@
 """Reads a job from a folder. The folder's files become the bundle, and its ``job.toml`` says how to run them.
 
-``job.toml`` itself, hidden files (``.git``, ``.env``) and ``__pycache__`` are not part of the bundle. A folder with a
-link or a device is refused.
+:mod:`keyquorum.jobs.folders.selection` decides which files those are. ``job.toml`` itself is not among them.
 """
 
 from __future__ import annotations
 
 import os
-import stat
 import time
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
-from typing import BinaryIO
 
-from keyquorum.cluster.files.placing import open_unfollowed
+from keyquorum.cluster.files.own_keys import OwnKeys
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.image import read_image
@@ -23,9 +19,10 @@ from keyquorum.jobs.folders.attachments.packages import Target, find_packages, w
 from keyquorum.jobs.folders.attachments.packs import pack, too_many
 from keyquorum.jobs.folders.attachments.secrets import secrets_file
 from keyquorum.jobs.folders.digests import digests_of
+from keyquorum.jobs.folders.selection.select import FileSelection, LeftOut, SelectionRules, select_files
 from keyquorum.jobs.folders.settings import SETTINGS_FILE, JobSettings, find_settings, read_settings
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.attachments import FOLDER, MAX_FILES, MAX_SOFTWARE, SOFTWARE
+from keyquorum_core.job.attachments import FOLDER, MAX_FILES, MAX_SOFTWARE, PRIVATE, SOFTWARE
 from keyquorum_core.job.bundle import BundleLimits
 from keyquorum_core.job.bundle_names import NameSet, split_name
 from keyquorum_core.job.manifest import Subject
@@ -40,6 +37,8 @@ class JobFolder:
     settings: JobSettings
     read_at: float = field(default_factory=time.time, kw_only=True)
     """A time before the digests of the files were computed."""
+    left_out: tuple[str, ...] = field(default=(), kw_only=True)
+    """The files and folders that stay at home, although the program could need them."""
 
     def subjects(
         self, known: Mapping[str, str] | None = None, progress: ProgressCallback = silent, blake3: Container[str] = ()
@@ -55,7 +54,14 @@ class JobFolder:
 Wheels = Callable[[Path, Target], list[FolderFile]]
 
 
-def read_folder(path: Path, wheels_of: Wheels = wheels_for, contents: Mapping[str, object] | None = None) -> JobFolder:
+def read_folder(
+    path: Path,
+    wheels_of: Wheels = wheels_for,
+    contents: Mapping[str, object] | None = None,
+    own_keys: OwnKeys | None = None,
+    *,
+    is_foreign: bool = False,
+) -> JobFolder:
     """Read the folder's list of files and its ``job.toml``, and add its attachments. This may download packages.
 
     ``contents`` are arguments for :meth:`JobSettings.amended`.
@@ -65,35 +71,76 @@ def read_folder(path: Path, wheels_of: Wheels = wheels_for, contents: Mapping[st
     Raises :class:`UnavailableError` if the folder is missing, :class:`RefusedError` (``BUNDLE``) if it is empty or if a
     bundle cannot contain its files, and :class:`MalformedError` for an invalid ``job.toml``.
     """
-    if not path.is_dir():
-        raise UnavailableError(Reason.NOT_FOUND, "the job's folder is missing", expected=f"a folder {path}")
-    written = read_settings(path)
-    settings = written.amended(contents or {})
-    # A file that an argument has replaced stays out of the bundle, too: it may be a secret.
-    apart = [path / os.path.expanduser(name) for name in (*_named_files(written), *_named_files(settings))]
-    apart.append(find_settings(path) or path / SETTINGS_FILE)
-    files = list(walk(os.path.realpath(path), "", {os.path.realpath(each) for each in apart}))
+    own_keys = own_keys or OwnKeys()
+    settings, selection = select_job_files(path, own_keys, contents, is_foreign=is_foreign)
+    selection.report()
+    files = list(selection.sent)
     if not files and not settings.image:
-        raise RefusedError(Reason.BUNDLE, f"{path} contains no files to run")
-    attached, settings = _attach(path, settings, wheels_of)
+        step = "Add the program's files, or list them in `include`." if selection.notable else ""
+        raise RefusedError(Reason.BUNDLE, f"{path} contains no files to run", next_step=step)
+    attached, settings = _attach(path, settings, wheels_of, own_keys)
     packed = too_many([*files, *attached])
     if (packed or attached) and (path / FOLDER).exists():
         raise RefusedError(Reason.BUNDLE, f"the name {FOLDER} is reserved", next_step="Rename it.")
     check_bundle([*files, *attached])
     if packed:
         files, settings = pack(files), replace(settings, options=replace(settings.options, packed=True))
-    return JobFolder(path, tuple(sorted([*files, *attached], key=lambda file: file.name.encode())), settings)
+    files = sorted([*files, *attached], key=lambda file: file.name.encode())
+    return JobFolder(path, tuple(files), settings, left_out=selection.notable)
 
 
-def _named_files(settings: JobSettings) -> list[str | Path]:
+def select_job_files(
+    path: Path, own_keys: OwnKeys, contents: Mapping[str, object] | None = None, *, is_foreign: bool = False
+) -> tuple[JobSettings, FileSelection]:
+    """The first half of :func:`read_folder`: the settings, and which of the folder's files are sent."""
+    if not path.is_dir():
+        raise UnavailableError(Reason.NOT_FOUND, "the job's folder is missing", expected=f"a folder {path}")
+    written = read_settings(path)
+    settings = written.amended(contents or {})
+    # A file that an argument has replaced stays out of the bundle, too: it may be a secret.
+    apart = {**_named_files(written), **_named_files(settings)}
+    apart[(find_settings(path) or path / SETTINGS_FILE).name] = "the job's settings"
+    selection = select_with(path, settings, own_keys, apart, is_foreign=is_foreign)
+    if settings.packages is True and not settings.image:  # Git usually ignores this folder, but its wheels are sent
+        wheels = LeftOut("wheels/", "sent as packages", is_routine=True)
+        left_out = (wheels if entry.name == wheels.name else entry for entry in selection.left_out)
+        selection = replace(selection, left_out=tuple(left_out))
+    return settings, selection
+
+
+def select_with(
+    path: Path, settings: JobSettings, own_keys: OwnKeys, apart: Mapping[str, str], *, is_foreign: bool
+) -> FileSelection:
+    """Select the files of a job or a service. ``apart`` has paths that start at the folder, each with a reason."""
+    rules = SelectionRules(
+        include=settings.include,
+        exclude=settings.exclude,
+        own_keys=own_keys,
+        apart={os.path.realpath(path / os.path.expanduser(name)): reason for name, reason in apart.items()},
+        is_foreign=is_foreign,
+    )
+    selection = select_files(path, rules)
+    if any(file.name.partition("/")[0].lower() == PRIVATE for file in selection.sent):
+        raise RefusedError(Reason.BUNDLE, f"the name {PRIVATE} is reserved", next_step="Rename it.")
+    return selection
+
+
+def secret_files(settings: JobSettings) -> dict[str, str]:
+    """The files that ``[secrets]`` names, for ``apart``."""
+    return {str(source): "sent as a secret" for source in settings.secrets.values() if isinstance(source, Path)}
+
+
+def _named_files(settings: JobSettings) -> dict[str, str]:
     software = [name for name in (settings.image, settings.packages) if name and isinstance(name, str)]
-    return [*software, *(source for source in settings.secrets.values() if isinstance(source, Path))]
+    return dict.fromkeys(software, "sent as software") | secret_files(settings)
 
 
-def _attach(path: Path, settings: JobSettings, wheels_of: Wheels) -> tuple[list[FolderFile], JobSettings]:
+def _attach(
+    path: Path, settings: JobSettings, wheels_of: Wheels, own_keys: OwnKeys
+) -> tuple[list[FolderFile], JobSettings]:
     """The secrets and the software, and the settings with the manifest's options for them."""
     options = replace(settings.options, secrets=tuple(sorted(settings.secrets)))
-    files = [secrets_file(settings.secrets, path)] if settings.secrets else []
+    files = [secrets_file(settings.secrets, path, own_keys)] if settings.secrets else []
     target = Target(settings.python, settings.architecture)
     if settings.image and isinstance(settings.packages, str):
         raise MalformedError(
@@ -133,37 +180,3 @@ def check_bundle(files: Sequence[FolderFile]) -> None:
     for file in files:
         names.add(file.name)
         split_name(file.name)
-
-
-def _open(path: str) -> BinaryIO:
-    """Fails if a link has replaced the file since the folder was read."""
-    return open(path, "rb", buffering=0, opener=open_unfollowed)
-
-
-def walk(folder: str, prefix: str, apart: set[str]) -> Iterator[FolderFile]:
-    """The folder's files for the bundle. ``apart`` has the real paths to leave out."""
-    try:
-        entries = sorted(os.scandir(folder), key=lambda entry: entry.name)
-    except OSError as error:
-        raise UnavailableError(Reason.STORAGE, f"{folder} can't be read", actual=error.strerror) from None
-    for entry in entries:
-        path, name = entry.path, prefix + entry.name
-        if (
-            entry.name.startswith(".")
-            or entry.name == "__pycache__"
-            or (os.path.realpath(path) if entry.is_symlink() else path) in apart
-        ):
-            continue
-        found = entry.stat(follow_symlinks=False)
-        if stat.S_ISDIR(found.st_mode):
-            yield from walk(path, f"{name}/", apart)
-        elif stat.S_ISREG(found.st_mode):
-            yield FolderFile(name, found.st_size, partial(_open, path), bool(found.st_mode & 0o100), (path, 0))
-        else:
-            raise RefusedError(
-                Reason.BUNDLE,
-                f"{path} is neither a file nor a folder",
-                expected="files and folders only",
-                actual="a symbolic link" if stat.S_ISLNK(found.st_mode) else "a special file",
-                next_step="Replace it by a copy, or remove it from the folder.",
-            )

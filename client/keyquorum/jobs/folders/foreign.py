@@ -5,15 +5,19 @@ from __future__ import annotations
 import logging
 import os
 import stat
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
 from keyquorum.cluster.arguments import wrong
+from keyquorum.cluster.files.own_keys import OwnKeys
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.packages import Target, find_packages, wheels_for
 from keyquorum.jobs.folders.attachments.pins import read_pins
 from keyquorum.jobs.folders.code import code_of
-from keyquorum.jobs.folders.folder import JobFolder, read_folder
+from keyquorum.jobs.folders.folder import JobFolder, read_folder, select_job_files
+from keyquorum.jobs.folders.selection.select import FileSelection
 from keyquorum.jobs.folders.settings import JobSettings, find_settings, read_settings
 from keyquorum_core.datasets.code import JobCode
 from keyquorum_core.encoding.text_files import parse_toml
@@ -31,6 +35,31 @@ def read_foreign_folder(path: Path) -> JobFolder:
     Pinned packages are not downloaded, so the result can be described (:mod:`keyquorum.jobs.folders.code`), but not
     submitted.
     """
+    settings_file = _require_harmless(path)
+    with _within_depth():
+        found = read_folder(path, _unresolved, is_foreign=True)
+    if found.settings.options.packages:
+        _warn_of_defaults(settings_file, found.settings)
+    return found
+
+
+def select_foreign_files(path: Path) -> FileSelection:
+    """Which files :func:`read_foreign_folder` takes."""
+    _require_harmless(path)
+    with _within_depth():
+        return select_job_files(path, OwnKeys(), is_foreign=True)[1]
+
+
+@contextmanager
+def _within_depth() -> Iterator[None]:
+    try:
+        yield
+    except RecursionError:
+        raise RefusedError(Reason.BUNDLE, "the folder is nested too deeply") from None
+
+
+def _require_harmless(path: Path) -> Path | None:
+    """Checks the settings and the files that they name. Returns the file with the settings."""
     if not path.is_dir():
         raise UnavailableError(Reason.NOT_FOUND, "the job's folder is missing", expected=f"a folder {path}")
     if settings_file := find_settings(path):
@@ -44,20 +73,14 @@ def read_foreign_folder(path: Path) -> JobFolder:
     source = None if settings.image else find_packages(path, settings.packages)
     if source is not None:
         _require_plain(path, str(source.relative_to(path)))
-    try:
-        found = read_folder(path, _unresolved)
-    except RecursionError:
-        raise RefusedError(Reason.BUNDLE, "the folder is nested too deeply") from None
-    if found.settings.options.packages:
-        _warn_of_defaults(settings_file, found.settings)
-    return found
+    return settings_file
 
 
 def require_files(path: Path, manifest: Manifest) -> None:
     """Raises :class:`RefusedError` (``DIGEST``, ``GRANT``) unless another party's folder has the manifest's files."""
     code = code_of(read_foreign_folder(path))
     if manifest.options.private:
-        step = "Ask the owner to pack the job without `private = true`."
+        step = "Ask the owner to pack the job with `private = false` in job.toml."
         raise RefusedError(Reason.DIGEST, "the packed job does not show its files", next_step=step)
     signed = JobCode.of(replace(manifest, options=replace(manifest.options, pins=code.options.pins)))
     if other := set(code.subjects) ^ set(signed.subjects):

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from keyquorum.jobs.folders.attachments.packages import Target
+from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.encoding.setting_fields import (
     BOOLEAN,
     TEXT,
@@ -110,6 +111,7 @@ CLASSIFICATION: Final = text(32)
 EXPORT_CONTROL: Final = text(64, allow_empty=True)
 EVIDENCE: Final = words().then(lambda types: tuple(map(str.lower, types))).named("evidence")
 PURPOSES: Final = words(min_items=0)
+PATTERNS: Final = words(min_items=0)
 PACKAGES: Final = either(path_text(), BOOLEAN).read_by(_packages)
 PYTHON: Final = TEXT.read_by(_python)
 ARCHITECTURE: Final = choice(*ARCHITECTURES.values(), *ARCHITECTURES).read_by(_architecture)
@@ -151,20 +153,29 @@ class JobSettings:
     """The worker's processor. Default: yours."""
     image: Annotated[str, path_text(), ARGUMENT] = ""
     """A container image in place of packages: an OCI archive or layout, or the output of ``docker save``."""
+    include: Annotated[tuple[str, ...], PATTERNS, ARGUMENT] = ()
+    """Files to [send](jobs.md#which-files-are-sent) although they are hidden or Git ignores them, such as
+    ``["weights/"]``. The patterns start at the job's folder."""
+    exclude: Annotated[tuple[str, ...], PATTERNS, ARGUMENT] = ()
+    """Further files to leave out, as lines of a ``.gitignore``, such as ``["*.csv"]``. It overrides ``include``."""
     misnamed: str = ""
     """A file that may be a misnamed ``job.toml``, if that file is missing."""
     allow_review: Annotated[bool, BOOLEAN, ARGUMENT, WHO_MAY_RUN] = True
     """``false`` refuses each grant that lets the data's owner [read the
     results](../guides/owner/grants.md#review-results)."""
     private: Annotated[bool | None, BOOLEAN] = None
-    """Whether only you and the worker read the command, the variables and the files' names. ``true`` refuses a job that
-    [needs a public manifest](../spec/manifest.md#private-manifests). Default: private wherever that works."""
+    """Whether only you and the worker read the command, the variables and the files' names. Only ``false`` makes the
+    manifest public, which [some policies and grants need](../spec/manifest.md#private-manifests). Default: private."""
+    salt: str = ""
+    """The salt of the manifest's private part, if it may not be random."""
+    code_grants: tuple[Grant, ...] = ()
+    """The grants for the job's data sets that name code."""
 
     def amended(self, arguments: Mapping[str, object]) -> JobSettings:
         """The settings with the caller's :func:`content_arguments`, which have the same rules as in the file.
 
-        None is no value. ``data`` and ``secrets`` add to their tables. Paths start at the present folder, not at the
-        job's.
+        None is no value. ``data``, ``secrets``, ``include`` and ``exclude`` add to what the file has. Paths of secrets
+        and software start at the present folder, not at the job's.
         """
         given = {name: _as_in_toml(value) for name, value in arguments.items() if value is not None}
         for name in ("egress", "worker_images"):
@@ -180,6 +191,8 @@ class JobSettings:
         secrets = settings.get("secrets", {})
         secrets = {name: source.absolute() if isinstance(source, Path) else source for name, source in secrets.items()}
         settings["secrets"] = {**self.secrets, **secrets}
+        settings["include"] = (*self.include, *settings.get("include", ()))
+        settings["exclude"] = (*self.exclude, *settings.get("exclude", ()))
         data = settings.get("data", {})
         settings["data"] = {name: path for name, path in self.data.items() if path not in data.values()} | data
         return replace(self, **settings, options=replace(self.options, **take_given(JobOptions, fields)))

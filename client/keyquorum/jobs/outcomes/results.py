@@ -8,15 +8,16 @@ import os
 import reprlib
 import tempfile
 import weakref
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from types import TracebackType
 from typing import BinaryIO, Self
 
 from keyquorum.cluster.files.placing import place
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum.jobs.folders.selection.select import first_names
 from keyquorum.jobs.outcomes.piping import at_once, piped
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome
 from keyquorum_core.derivation import DerivedKey
@@ -268,22 +269,30 @@ _WITHHELD = "a grant withholds the details"  # the worker's signed reason
 _TRY = "A grant withholds its log. Run it on sample data: keyquorum job try DIR --data NAME=SAMPLE"
 
 
+def _mentioned_first(names: Sequence[str], log: bytes) -> list[str]:
+    end = log[-4096:].decode(errors="replace")
+    return sorted(names, key=lambda name: PurePosixPath(name).stem not in end)
+
+
 class JobFailedError(StateError):
     """The job ran and failed (``JOB_FAILED``), according to the worker's signed statement.
 
     :attr:`result` contains that verified statement with the exit code, the decrypted log, and any output files.
     """
 
-    def __init__(self, result: Result) -> None:
+    def __init__(self, result: Result, left_out: Sequence[str] = ()) -> None:
         statement = result.statement
         self._result = result
         expected, actual = "exit code 0", f"exit code {statement.exit_code}"
         if statement.exit_code == 0:  # for example, only the output was too large
             expected, actual = "outcome completed", f"outcome {statement.outcome}"
         how = "failed" if statement.outcome == "failed" else f"ended as {statement.outcome}"
+        message = f"job {result.job_id} {how}" + (f": {statement.reason}" if statement.reason else "")
+        if left_out and statement.outcome == "failed":
+            message += f". Left out of its folder: {first_names(_mentioned_first(left_out, result.log))}"
         super().__init__(
             Reason.JOB_FAILED,
-            f"job {result.job_id} {how}" + (f": {statement.reason}" if statement.reason else ""),
+            message,
             expected=expected,
             actual=actual,
             next_step=_TRY if _WITHHELD in statement.reason else f"Read its log: keyquorum job logs {result.job_id}",

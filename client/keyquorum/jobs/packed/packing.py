@@ -70,7 +70,7 @@ class PackedJob:
     """A ``.kqj`` file whose signatures and bundle are verified."""
 
     manifest: Manifest
-    """With its private part, unless the job has ``private = true``. Only the signed part goes to the coordinator."""
+    """Files of releases 0.4 and 0.5 can have its private part. Only the signed part goes to the coordinator."""
     binding: JobBinding
     manifest_envelope: bytes
     opening_envelope: bytes
@@ -165,9 +165,8 @@ def pack(
     subjects = folder.subjects(progress=progress)
     if settings.options.data:  # without a network, it is not known whether a grant needs these options
         settings = exactly(folder, settings)
-    reader = "a grant may name the code" if settings.options.data and not settings.private else ""
-    for_carrier = not settings.private
-    settings = with_form(settings, reader)
+    # A grant may also name the code. With `private = true`, the owner prefers a random salt to such grants.
+    settings = with_form(settings, has_code_grant=bool(settings.options.data) and settings.private is None)
     prepared = prepare(
         owner,
         settings,
@@ -192,8 +191,8 @@ def pack(
         opening = KeyCommitment(job.job_id, key.key_check.hex(), bundle.sha256.hex(), bundle.size, confirmed=True)
         own_copy = seal(owner.recipient.public, new_key.root, _own_info(job))
         _keep_own_key(own_key or _own_key_file(job.job_id), own_copy)
-        # The last section has no key. With one, a stolen key file would open the job without a release.
-        for document in (prepared.envelope, opening.sign(owner.identity), prepared.private if for_carrier else b""):
+        # The last section is empty. The courier could read a private part, and a stolen key file would open a key.
+        for document in (prepared.envelope, opening.sign(owner.identity), b""):
             file.write(memoryview(framed(document)))
     return job.job_id
 

@@ -1,4 +1,4 @@
-"""Finds a grant under which custodians must read a job's whole manifest."""
+"""Finds the grants that name code, under which a private manifest needs a fixed salt."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ from keyquorum_core.errors import RefusedError
 from keyquorum_protos.v1.sealing_pb2 import StoredGrant
 
 
-async def grant_that_names_code(session: Session, data_sets: Collection[str]) -> Grant | None:
-    """A grant to the caller for one of these data sets, which names code. The data's owner has signed it."""
+async def grants_that_name_code(session: Session, data_sets: Collection[str]) -> tuple[Grant, ...]:
+    """The caller's grants for these data sets that name code. The data's owner has signed them."""
     if not data_sets:
-        return None
+        return ()
     me, now = await session.unlocked("owner"), session.clock()
+    grants = []
     for stored in await stored_grants(session):
         claimed = Grant.peek(stored.grant)
         is_mine = claimed.to == me.name and claimed.to_identity in ("", me.owner_identity.fingerprint)
@@ -25,12 +26,12 @@ async def grant_that_names_code(session: Session, data_sets: Collection[str]) ->
         if is_usable and claimed.entrypoint_sha256 and claimed.data_sha256 in data_sets:
             with suppress(RefusedError):
                 if await _is_real(session, stored, claimed):
-                    return claimed
-    return None
+                    grants.append(claimed)
+    return tuple(grants)
 
 
 async def _is_real(session: Session, stored: StoredGrant, claimed: Grant) -> bool:
-    """The coordinator could invent a grant, to read the manifest. Raises ``SIGNATURE…``."""
+    """The coordinator could invent a grant, to get a manifest without a random salt. Raises ``SIGNATURE…``."""
     me = await session.unlocked("owner")
     header = await find_data(session, f"{stored.owner}/{claimed.data_sha256}")
     heir = Grant.open(stored.grant, header).signer

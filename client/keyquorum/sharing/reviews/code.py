@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import io
 import secrets
+from collections.abc import Sequence
 from typing import BinaryIO, Final, cast
 
 from keyquorum.jobs.folders.folder import JobFolder
@@ -13,17 +14,18 @@ from keyquorum.jobs.outcomes.results import ResultFiles
 from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.code import executables_digest
+from keyquorum_core.datasets.code import JobCode, executables_digest
 from keyquorum_core.datasets.request import GRANTED, MAX_CODE, GrantRequest, Terms, code_binding
 from keyquorum_core.datasets.review import framed, read_frame
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
-from keyquorum_core.job.attachments import MAX_FILES, PACKS
+from keyquorum_core.job.attachments import MAX_FILES, PACKS, PRIVATE
 from keyquorum_core.job.bundle import BundleLimits, read_bundle, write_bundle
 from keyquorum_core.job.bundle_names import NameSet, check_name
 from keyquorum_core.job.manifest import MAX_SUBJECTS, Manifest, Subject, parse, payload
+from keyquorum_core.job.private import MAX_PRIVATE, reveal
 
-_LIMITS: Final = BundleLimits(max_files=MAX_SUBJECTS, max_file_bytes=MAX_CODE, max_total_bytes=MAX_CODE)
+_LIMITS: Final = BundleLimits(max_files=MAX_SUBJECTS + 1, max_file_bytes=MAX_CODE, max_total_bytes=MAX_CODE)
 _MAX_MANIFEST: Final = 1 << 20
 _MAX_PACK: Final = 64 << 20
 
@@ -43,8 +45,12 @@ def write_code(
     return seal(hpke, key, bound), size, hashlib.file_digest(cast(io.RawIOBase, sink), "sha256").hexdigest()
 
 
-def read_code(source: BinaryIO, request: GrantRequest, me: LoadedKeys, files: ResultFiles) -> tuple[Terms, Manifest]:
-    """Decrypt a request into ``files``. Raises :class:`KeyquorumError` unless the manifest describes exactly them."""
+def read_code(
+    source: BinaryIO, request: GrantRequest, me: LoadedKeys, files: ResultFiles
+) -> tuple[Terms, Manifest, str]:
+    """Decrypt a request into ``files``. Returns its terms, its whole manifest and the code digest for its grant.
+
+    Raises :class:`KeyquorumError` unless the manifest describes exactly these files."""
     bound = code_binding(request.cluster, request.sender_identity, me.identity.public)
     stored = ResultFiles()
     try:
@@ -53,11 +59,17 @@ def read_code(source: BinaryIO, request: GrantRequest, me: LoadedKeys, files: Re
             draft = parse(read_frame(reader, _MAX_MANIFEST))
             for each in read_bundle(reader, _LIMITS):
                 stored._add(each.name, each.size, each.executable, each.reader)
-        _check(terms, draft, stored)
-        _unpack(stored, files, packed=draft.options.packed)
+        is_private = draft.options.private
+        if is_private:
+            draft = reveal(draft, stored[PRIVATE] if PRIVATE in stored and stored.size(PRIVATE) <= MAX_PRIVATE else b"")
+        names = [name for name in stored if not (is_private and name == PRIVATE)]
+        _check(terms, draft, stored, names)
+        _unpack(stored, names, files, packed=draft.options.packed)
     finally:
         stored.close()
-    return terms, draft
+    # The digest follows from what is shown. The sender could put more into the manifest or the part that it sent.
+    code = JobCode.of(draft)
+    return terms, draft, (code.concealed() if is_private else code).digest(GRANTED)
 
 
 def sha256_of(files: ResultFiles, name: str) -> str:
@@ -73,15 +85,15 @@ class _Digest:
         self.write = self.state.update
 
 
-def _check(terms: Terms, draft: Manifest, stored: ResultFiles) -> None:
+def _check(terms: Terms, draft: Manifest, stored: ResultFiles, names: Sequence[str]) -> None:
     options = draft.options
     # Otherwise the sender could show harmless files, and get a grant for others.
-    if sorted(Subject(name, sha256_of(stored, name)) for name in stored) != list(draft.subjects):
+    if sorted(Subject(name, sha256_of(stored, name)) for name in names) != list(draft.subjects):
         raise RefusedError(Reason.DIGEST, "the request's files are not those that its digest would cover")
-    if executables_digest(name for name in stored if stored.executable(name)) != options.executables:
+    if executables_digest(name for name in names if stored.executable(name)) != options.executables:
         raise RefusedError(Reason.DIGEST, "the request's file modes are not those that its digest would cover")
     if (
-        options.private
+        PRIVATE in names
         or options.secrets
         or options.service
         or options.folder_of
@@ -95,10 +107,10 @@ def _check(terms: Terms, draft: Manifest, stored: ResultFiles) -> None:
         check_name(name)
 
 
-def _unpack(stored: ResultFiles, files: ResultFiles, *, packed: bool) -> None:
+def _unpack(stored: ResultFiles, subjects: Sequence[str], files: ResultFiles, *, packed: bool) -> None:
     """The files as the worker writes them: packs are replaced by their content."""
     names = NameSet()
-    for name in stored:
+    for name in subjects:
         if packed and name.startswith(PACKS):
             if stored.size(name) > _MAX_PACK:
                 raise RefusedError(Reason.BUNDLE, "the request has a pack of small files that is too large")

@@ -83,6 +83,7 @@ class Review:
     request: GrantRequest | None = field(default=None, repr=False)
     terms: Terms | None = None
     data_sha256: str = ""
+    code_digest: str = ""
     lock: Lock | None = field(default=None, repr=False)
 
     def shown(self) -> Iterator[ShownFile]:

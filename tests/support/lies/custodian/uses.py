@@ -65,7 +65,7 @@ def furnish(me: Person) -> None:
     _put(me)
     with as_other(me).connected() as other:
         _put(other)
-        other.client.grant_create(me.name, to=me.owner, until="10d")
+        other.client.grant_create(me.name, to=me.owner, until="10d", unrestricted=True)
     me.client.service_create(describe(me.path(), me.name), key=KEY, until="10d")
 
 

@@ -54,7 +54,7 @@ def _meaning(me: Person) -> str:
 
 def _grant(me: Person) -> None:
     me.facts.to = me.other
-    me.facts.grant = me.client.grant_create(me.name, to=me.other, until="1h").id
+    me.facts.grant = me.client.grant_create(me.name, to=me.other, until="1h", unrestricted=True).id
 
 
 def granted(me: Person) -> None:
@@ -169,7 +169,10 @@ DATA_SETS = [
     Changing(
         prepare=_granted_and_replaced,
         done=_is_granted,
-        ways={"grant_create": _grant, "grant create": command("grant create {name} --to {to} --expires 1h")},
+        ways={
+            "grant_create": _grant,
+            "grant create": command("grant create {name} --to {to} --expires 1h --unrestricted"),
+        },
     ),
     Changing(
         prepare=requested,

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from keyquorum.cli.commands.jobs import result_output
+from keyquorum.cli.commands.jobs.dry_run import DryRunOption, own_keys_of, show_job
 from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, printable
@@ -101,6 +102,7 @@ def submit(
     wait: Annotated[bool, typer.Option("--wait", help="Wait for the job to finish, and show its result.")] = False,
     out: OutOption = None,
     timeout: TimeoutOption = None,
+    dry_run: DryRunOption = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -108,8 +110,12 @@ def submit(
     """Encrypt a folder and submit it as a job.
 
     The options default to the values in the folder's job.toml, which needs at least an `entrypoint`, such as ["python",
-    "main.py"]. The command prints the job's id, or with --wait or --out, waits for the result.
+    "main.py"]. The command prints the job's id, or with --wait or --out, waits for the result. Files that Git
+    ignores, and hidden files that it does not track, are not sent.
     """
+    if dry_run:
+        show_job(folder, own_keys_of(profile), as_json=as_json)
+        return
     now = time.time()
     options: dict[str, Any] = {
         "key": key,
@@ -470,8 +476,8 @@ def logs(
 ) -> None:
     """Print the decrypted log of a job.
 
-    Without --follow, the command waits until the job has finished. On a terminal, control characters are replaced with
-    U+FFFD. A file or pipe receives the log unchanged.
+    Without --follow, the command waits until the job has finished. Control characters are replaced with U+FFFD, also in
+    a file or pipe. `job result --out DIR` saves the log unchanged.
     """
     with output.client_of(profile, passphrase_file) as client:
         job = shorthand.full_job_id(client, job)
@@ -516,21 +522,13 @@ def telemetry(
     end = "complete" if found.complete else "more may follow"
     echo(f"{found.batches} batches, signed with worker key {found.worker_sha256[:16]}, {end}")
     if found.reason:
-        echo(f"The worker erased the key and the data: {found.reason}")
+        output.line(f"The worker erased the key and the data: {found.reason}")
 
 
 def _print_log(parts: Iterable[bytes]) -> None:
-    """Writes a log unchanged to a file or pipe, and without control characters to a terminal.
-
-    The job's programs wrote the log, so that it could contain escape sequences.
-    """
-    if not sys.stdout.isatty():
-        for part in parts:
-            sys.stdout.buffer.write(part)
-            sys.stdout.buffer.flush()
-        return
+    """The job's programs wrote the log, so it can contain escape sequences. A pipe often ends in a terminal too."""
     text = "\n"
     for text in codecs.iterdecode(parts, "utf-8", "replace"):
         typer.echo(printable(text.replace("\r\n", "\n")), nl=False)
-    if not text.endswith("\n"):
+    if not text.endswith("\n") and sys.stdout.isatty():
         echo()

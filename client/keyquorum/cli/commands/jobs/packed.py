@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -14,6 +15,7 @@ import typer
 
 from keyquorum.cli.commands.data.seal import IdentityOption, OperatorsOption, OutOption, ToOption, offline
 from keyquorum.cli.commands.jobs import result_output
+from keyquorum.cli.commands.jobs.dry_run import DryRunOption, show_job
 from keyquorum.cli.commands.jobs.job import TimeoutOption
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
@@ -40,6 +42,7 @@ def pack(
         ),
     ] = None,
     job_key: JobKeyOption = None,
+    dry_run: DryRunOption = False,
     identity: IdentityOption = None,
     operators: OperatorsOption = None,
     profile: output.ProfileOption = None,
@@ -53,15 +56,20 @@ def pack(
     """
     from keyquorum.cluster.arguments import unix_time
     from keyquorum.cluster.files.keyfiles import unlock
+    from keyquorum.cluster.files.own_keys import OwnKeys
     from keyquorum.jobs.folders.attachments.packages import wheels_for
     from keyquorum.jobs.folders.folder import read_folder
     from keyquorum.jobs.packed import packing as packed
 
     key, key_file = offline(to, identity, operators, profile)
+    own_keys = OwnKeys.with_key_file(key_file)
+    if dry_run:
+        show_job(folder, own_keys, as_json=as_json)
+        return
     key.require_current(int(time.time()))
     end = None if not_after is None else unix_time(not_after, "--expires", time.time())
     with bars() as report:  # they end before the question for the passphrase
-        found = read_folder(folder, lambda source, target: wheels_for(source, target, progress=report))
+        found = read_folder(folder, partial(wheels_for, progress=report), None, own_keys)
     found = replace(found, settings=found.settings.overridden(classification=classification, regions=region))
     owner = unlock(key_file, "owner", None, output.passphrase_source(passphrase_file))
     with bars() as report:

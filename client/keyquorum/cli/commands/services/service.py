@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from keyquorum.cli.commands.jobs.dry_run import DryRunOption, own_keys_of, show_service
 from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
 from keyquorum_runtime.disk.outputs import replace_output
@@ -59,11 +60,15 @@ def create(
     ],
     key: shorthand.DefaultKeyOption = None,
     replicas: Annotated[int | None, typer.Option(help="The most agents that may run it. Default: no limit.")] = None,
+    dry_run: DryRunOption = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
     """Sign a service, and print its id."""
+    if dry_run:
+        show_service(folder, own_keys_of(profile), as_json=as_json)
+        return
     with output.client_of(profile, passphrase_file) as client:
         key = shorthand.key_or_default(client, key)
         with bars() as report:
@@ -97,6 +102,7 @@ def update(
     timeout: Annotated[
         float | None, duration_option(help="How long the new version may take to start. Default: 30m.")
     ] = None,
+    dry_run: DryRunOption = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -109,6 +115,9 @@ def update(
     """
     from keyquorum.cli.ui.signals import ending_as_interrupt
 
+    if dry_run:
+        show_service(folder, own_keys_of(profile), as_json=as_json)
+        return
     limits = {name: value for name, value in (("min_ready", min_ready), ("timeout", timeout)) if value is not None}
     with output.client_of(profile, passphrase_file) as client, bars() as report, ending_as_interrupt():
         made = client.service_update(folder, key=key, until=until, revoke_now=revoke_now, progress=report, **limits)

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from keyquorum.cli.commands.jobs.dry_run import show
 from keyquorum.cli.commands.sharing.grant_limits import output_limit
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.lists import by_name, words
@@ -53,13 +54,17 @@ def create(
     decrypt: Annotated[
         bool, typer.Option("--decrypt", help="Let the grantee pull and decrypt the data itself.")
     ] = False,
+    unrestricted: Annotated[
+        bool, typer.Option("--unrestricted", help="Allow any code and any output, so that a job can copy the data.")
+    ] = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
     """Allow another owner's jobs to use a data set, and print the grant's id.
 
-    The new grant revokes your earlier grants of this data set that the same job could use.
+    Limit the code with --entrypoint-sha256, the results with --output or --review-outputs, or both. The new grant
+    revokes your earlier grants of this data set that the same job could use.
     """
     limits = by_name(map(output_limit, outputs), "--output") if outputs else None
     with output.client_of(profile, passphrase_file) as client:
@@ -76,17 +81,22 @@ def create(
             nodes=nodes,
             review_outputs=review_outputs,
             decrypt=decrypt,
+            unrestricted=unrestricted,
         )
     output.emit(made.as_dict()) if as_json else output.line(made.id)
     if decrypt:
         output.note(f"warning: {to} gets the plaintext, and keeps what it has decrypted when the grant expires")
-    elif not entrypoint_sha256:
-        output.note(f"warning: without --entrypoint-sha256, {to} can run code that copies the data into its results")
+    elif not (entrypoint_sha256 or review_outputs or unrestricted):
+        output.note(f"warning: without --entrypoint-sha256, each run can copy a part of the data into {to}'s outputs")
 
 
 def digest(
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="The job's folder.")],
     data: Annotated[str | None, typer.Option(help="The data set in job.toml to be granted, if it has several.")] = None,
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Only list the files that the digest covers, and those that it leaves out."),
+    ] = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -95,6 +105,11 @@ def digest(
 
     The command only reads the folder, and does not run anything.
     """
+    if dry_run:
+        from keyquorum.jobs.folders.foreign import select_foreign_files
+
+        show(select_foreign_files(folder), as_json=as_json)
+        return
     with output.client_of(profile, passphrase_file) as client:
         found = client.grant_digest(folder, data=data)
     output.emit({"entrypoint_sha256": found}) if as_json else output.line(found)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from keyquorum.cli.commands.jobs.dry_run import DryRunOption, own_keys_of, show_job
 from keyquorum.cli.commands.sharing.grant_limits import output_limit
 from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
@@ -48,11 +49,21 @@ def request(
             help="The owner's fingerprint or public key file. Default: the key that a quorum of custodians confirms."
         ),
     ] = None,
+    dry_run: DryRunOption = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Ask the owner of a data set for a grant. Only that owner can read your code."""
+    """Ask the owner of a data set for a grant. Only that owner can read your code.
+
+    The owner gets the same files that `job submit` sends. This example asks for three runs that each return one file:
+
+    \b
+      keyquorum grant request hospital/cohort analysis --output mean.txt=1KiB --runs 3
+    """
+    if dry_run:
+        show_job(folder, own_keys_of(profile), as_json=as_json)
+        return
     limits = by_name(map(output_limit, outputs or ()), "--output")
     with output.client_of(profile, passphrase_file) as client, bars() as progress:
         made = client.grant_request(
