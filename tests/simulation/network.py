@@ -21,7 +21,6 @@ from google.protobuf.message import DecodeError
 from grpc import StatusCode
 from grpc.aio import EOF
 
-from keyquorum_runtime.tls.key_exchange import GROUP_PROPERTY, HYBRID
 from tests.simulation.kernel import Thread, clock, current_process
 
 KEEPALIVE_SECONDS = 25
@@ -293,7 +292,9 @@ class Context:
         return self.call.metadata
 
     def auth_context(self):
-        return _identity_in(self.call.channel.tls.certificate) | {GROUP_PROPERTY: [HYBRID.encode()]}
+        return _identity_in(self.call.channel.tls.certificate) | {
+            "ssl_negotiated_key_exchange_group": [b"X25519MLKEM768"]
+        }
 
 
 @cache

@@ -94,7 +94,8 @@ def test_running_clients_go_on_after_the_loss_of_a_quorum(simulate, losses):
 
 def test_no_slot_repeats_after_a_removal_or_the_loss_of_the_reserve(simulate):
     story = (
-        "3-of-5; add_member alice bob; kill ch-1; encrypt alice k0 research s1; decrypt bob s1;"
+        "3-of-5; encrypt alice k0 research refill;"  # the story begins in a copy of the state folder
+        "add_member alice bob; kill ch-1; encrypt alice k0 research s1; decrypt bob s1;"
         "remove_member alice bob; encrypt alice k0 research s2; encrypt alice k0 research s3; lose_reserve alice;"
         "encrypt alice k0 research s4; lose_reserve alice; encrypt alice k0 research s5; lose_reserve alice;"
         "encrypt alice k0 research s6"

@@ -19,8 +19,8 @@ from keyquorum_protos.v1 import board_pb2 as pb
 from keyquorum_protos.v1 import board_pb2_grpc as rpc
 from keyquorum_runtime.joining.board import MAX_MESSAGE
 from keyquorum_runtime.rpc.errors import to_status
+from keyquorum_runtime.rpc.key_exchange import HybridOnly
 from keyquorum_runtime.tls.connections import server_options
-from keyquorum_runtime.tls.key_exchange import HybridOnly
 
 _MAX_CALLS: Final = 128
 

@@ -40,9 +40,9 @@ from keyquorum_protos.v1 import workloads_pb2 as pb
 from keyquorum_protos.v1 import workloads_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer
+from keyquorum_runtime.rpc.key_exchange import HybridOnly
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.connections import open_server_credentials, server_options
-from keyquorum_runtime.tls.key_exchange import HybridOnly
 from keyquorum_runtime.tls.pairs import dates_of
 
 _LONGEST_CERTIFICATE: Final = 3600

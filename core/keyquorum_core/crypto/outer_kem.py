@@ -17,7 +17,6 @@ import sys
 import warnings
 from collections.abc import Callable, Iterator
 from functools import lru_cache
-from pathlib import Path
 from typing import Any, Final, Protocol
 
 from keyquorum_core.crypto.outer_algorithms import ALGORITHMS, Sizes
@@ -86,9 +85,9 @@ def _library_candidates() -> Iterator[str]:
     import ctypes.util
 
     yield from filter(None, map(ctypes.util.find_library, ("liboqs", "oqs")))
-    prefix = Path(os.environ["OQS_INSTALL_PATH"]) if "OQS_INSTALL_PATH" in os.environ else Path.home() / "_oqs"
+    prefix = os.path.abspath(os.environ.get("OQS_INSTALL_PATH", os.path.expanduser("~/_oqs")))
     for folder in ("lib", "lib64"):
-        yield str(prefix.absolute() / folder / ("liboqs.dylib" if sys.platform == "darwin" else "liboqs.so"))
+        yield f"{prefix}/{folder}/liboqs.{'dylib' if sys.platform == 'darwin' else 'so'}"
 
 
 def _loads(library: str) -> bool:

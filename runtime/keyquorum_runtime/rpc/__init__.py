@@ -2,6 +2,7 @@
 
 - ``errors``: sends errors over gRPC, and reads them
 - ``guard``: checks which roles may call each RPC
+- ``key_exchange``: refuses calls without the post-quantum key exchange
 - ``dispatch``: makes a server accept calls with less work
 - ``unverified``: the type of what only the coordinator says
 - ``retry``: waits between attempts to reach a peer

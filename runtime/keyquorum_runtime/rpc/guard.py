@@ -25,7 +25,7 @@ from grpc_status import rpc_status
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_runtime.messages import known_fields
 from keyquorum_runtime.rpc.errors import NOW_KEY, to_status
-from keyquorum_runtime.tls.key_exchange import require_hybrid
+from keyquorum_runtime.rpc.key_exchange import require_hybrid
 
 if TYPE_CHECKING:
     from keyquorum_core.changes.delegations import Delegation

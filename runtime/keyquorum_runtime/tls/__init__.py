@@ -3,7 +3,6 @@
 - ``certificates``: issues and reads TLS certificates
 - ``pairs``: a certificate with its key, and their dates
 - ``connections``: encrypted connections
-- ``key_exchange``: refuses calls without the post-quantum key exchange
 - ``dialing``: reaches a server directly or through a proxy
 - ``channels``: a channel whose certificates can change
 - ``tls_files``: the TLS identity of a process, from files that may change

@@ -3,7 +3,7 @@
 Clients always check the name in the server's certificate, and not the server's address.
 
 The key exchange is X25519MLKEM768 (draft-ietf-tls-ecdhe-mlkem). The BoringSSL of gRPC offers it first, and servers
-refuse calls with any other (:mod:`keyquorum_runtime.tls.key_exchange`).
+refuse calls with any other (:mod:`keyquorum_runtime.rpc.key_exchange`).
 """
 
 from __future__ import annotations

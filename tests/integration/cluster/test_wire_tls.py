@@ -21,9 +21,9 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.guard import ANY_ROLE, RpcGuard, peer_of
+from keyquorum_runtime.rpc.key_exchange import HybridOnly
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
-from keyquorum_runtime.tls.key_exchange import HybridOnly
 
 NOW = int(time.time())
 SERVER = self_signed("demo", "custodian", "ch-1", now=NOW)

@@ -29,8 +29,8 @@ from keyquorum_protos.v1.coordinator_pb2 import Outcome
 from keyquorum_runtime.caller.channel import STARTING
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import peer_of
+from keyquorum_runtime.rpc.key_exchange import HybridOnly
 from keyquorum_runtime.tls.connections import open_server_credentials, server_options
-from keyquorum_runtime.tls.key_exchange import HybridOnly
 
 ACCEPT: Final = "/keyquorum.v1.Channels/Accept"
 CONNECT: Final = "/keyquorum.v1.Channels/Connect"

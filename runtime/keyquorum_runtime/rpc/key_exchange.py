@@ -18,19 +18,19 @@ from grpc_status import rpc_status
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_runtime.rpc.errors import to_status
 
-HYBRID: Final = "X25519MLKEM768"
-GROUP_PROPERTY: Final = "ssl_negotiated_key_exchange_group"
+_HYBRID: Final = "X25519MLKEM768"
+_GROUP_PROPERTY: Final = "ssl_negotiated_key_exchange_group"
 
 
 def require_hybrid(auth: Mapping[str, Sequence[bytes]]) -> None:
     """``auth`` is the ``auth_context()`` of a call. Raises :class:`RefusedError` (``UNSUPPORTED``)."""
-    group = b"".join(auth.get(GROUP_PROPERTY, ())).decode(errors="replace")
+    group = b"".join(auth.get(_GROUP_PROPERTY, ())).decode(errors="replace")
     # A recording of this connection could be decrypted later.
-    if group != HYBRID:
+    if group != _HYBRID:
         raise RefusedError(
             Reason.UNSUPPORTED,
             "the connection has no post-quantum key exchange",
-            expected=f"TLS 1.3 with {HYBRID}",
+            expected=f"TLS 1.3 with {_HYBRID}",
             actual=group or "unknown",
             next_step="Use grpcio 1.83 or later, or a client that was built with Go 1.24 or OpenSSL 3.5 or later.",
         )
