@@ -16,6 +16,7 @@ from tests.fuzz.job_environment import JOB_ENVIRONMENT
 from tests.fuzz.joining import JOINING
 from tests.fuzz.long_jobs import LONG_JOBS
 from tests.fuzz.recovery.targets import RECOVERY
+from tests.fuzz.results import RESULTS
 from tests.fuzz.reviews import REVIEWS
 from tests.fuzz.services import SERVICES
 from tests.fuzz.small_secrets import SMALL_SECRETS
@@ -42,6 +43,7 @@ TARGETS: Mapping[str, Target] = {
         *JOINING,
         *LONG_JOBS,
         *SERVICES,
+        *RESULTS,
         *SMALL_SECRETS,
         *TEAMS,
     )

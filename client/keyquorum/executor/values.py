@@ -1,7 +1,7 @@
 """Reads a function's return value or exception.
 
 A pickle can run any code. The job's packages wrote this one, and it is read next to the owner's keys. By default it may
-therefore only contain data (:mod:`keyquorum.executor.results`). A hostile value can still use much time.
+therefore only contain data (:mod:`keyquorum.executor.results`).
 """
 
 from __future__ import annotations
@@ -9,35 +9,43 @@ from __future__ import annotations
 import builtins
 import io
 import linecache
+import pickle
 import re
-from collections.abc import Iterable
+import sys
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Any, Final
 from weakref import WeakSet
 
-from keyquorum.executor.results.classes import Classes, fill
-from keyquorum.executor.results.libraries import exactly
-from keyquorum.executor.results.printed import remove_escapes
-from keyquorum.executor.results.tree import WRITERS, ArrayUnpickler, forms_with, read_data
+from keyquorum.executor.results.classes import Classes
+from keyquorum.executor.results.limits import Budget, exactly, list_of
+from keyquorum.executor.results.printed import make_plain
+from keyquorum.executor.results.reader import LIBRARY_FORMS, WRITERS, read_data
 from keyquorum.executor.writer import SCALARS, SENT_FILES
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, printable
 
 SENT_CLASSES: Final[WeakSet[type]] = WeakSet()
 """The caller's classes that jobs have got with their code."""
 _MAX_TRACEBACK: Final = 1 << 15
+_MAX_BASES: Final = 16
 _FRAME_WITHOUT_SOURCE: Final = re.compile(r'(?m)^([ |]*  )File "(.+)", line ([0-9]{1,9}), in .+\n(?!\1  )')
 
 
-class _TrustingUnpickler(ArrayUnpickler):
-    """For ``allow_pickle``. Other objects may need their parts at once, so each form is rebuilt where it occurs."""
+class _TrustingUnpickler(pickle.Unpickler):
+    """For ``allow_pickle``."""
+
+    def __init__(self, data: bytes | memoryview, buffers: Iterable[memoryview]) -> None:
+        super().__init__(io.BytesIO(data), buffers=buffers)
+        self._classes = Classes(Budget(sys.maxsize), load=partial(read_value, allow_pickle=True))
+
+    def persistent_load(self, saved: Any) -> Any:
+        return LIBRARY_FORMS["array file"](*saved)
 
     def find_class(self, module: str, name: str) -> Any:
-        if module in WRITERS and name == "rebuild":
-            forms = forms_with(Classes(load=partial(read_value, allow_pickle=True)))
-            return lambda form, *parts: forms[form](*parts)
-        if module in WRITERS and name == "fill":
-            return partial(fill, is_trusted=True)
+        if module in WRITERS and name in ("rebuild", "fill"):
+            return self._classes.fill if name == "fill" else partial(_rebuild, self._classes)
         found = super().find_class(module, name)
         if not (module.startswith("cloudpickle") and name == "_class_setstate"):
             return found
@@ -45,12 +53,14 @@ class _TrustingUnpickler(ArrayUnpickler):
         return lambda kind, state: kind if kind in SENT_CLASSES else found(kind, state)
 
 
+def _rebuild(classes: Classes, form: str, *parts: object) -> object:
+    return LIBRARY_FORMS[form](*parts) if form in LIBRARY_FORMS else classes.rebuild(form, *parts)
+
+
 def read_value(data: bytes | memoryview, *, allow_pickle: bool = False, buffers: Iterable[memoryview] = ()) -> Any:
     """Raises :class:`RefusedError` (``UNSUPPORTED``) for more than data, and :class:`MalformedError`."""
     try:
-        return (
-            _TrustingUnpickler(io.BytesIO(data), buffers=buffers).load() if allow_pickle else read_data(data, buffers)
-        )
+        return _TrustingUnpickler(data, buffers).load() if allow_pickle else read_data(data, buffers)
     except RefusedError:
         raise
     except ImportError as error:
@@ -68,30 +78,32 @@ def read_error(data: bytes, *, allow_pickle: bool = False) -> Exception:
 
     A note has the traceback from the worker."""
     try:
-        classes, arguments, text, whole = read_value(data)
-        if type(text) is not str or any(type(part) not in SCALARS for part in exactly(tuple, arguments)):
-            raise TypeError("this describes no exception")
-        known = [getattr(builtins, name, None) for name in classes]
-        note = f"On the worker:\n{with_source_lines(printable(text[-_MAX_TRACEBACK:]))}"
+        classes, arguments, text, *versions = exactly(tuple, read_value(data))
+        known = [getattr(builtins, name, None) for name in list_of((str,), classes)]
+        list_of(SCALARS, arguments)
+        list_of((bytes,), versions)
+        note = f"On the worker:\n{with_source_lines(printable(exactly(str, text)[-_MAX_TRACEBACK:]))}"
     except (KeyquorumError, TypeError, ValueError):
         return MalformedError(Reason.MALFORMED, "the function's exception cannot be read")
-    error: object = None
-    with suppress(KeyquorumError):
-        error = read_value(whole, allow_pickle=allow_pickle)
-    if not isinstance(error, Exception):
-        error = _built_in(known, arguments)
-    remove_escapes(error)
+    candidates = chain(_readable(versions[:2], allow_pickle), _built_in(known[:_MAX_BASES], arguments))
+    plain = (error for error in candidates if isinstance(error, Exception) and make_plain(error))
+    error = next(plain, RuntimeError("the function was ended"))
     BaseException.add_note(error, note)
     return error
 
 
-def _built_in(classes: list[object], arguments: Any) -> Exception:
+def _readable(versions: list[bytes], allow_pickle: bool) -> Iterator[object]:
+    for version in versions:
+        with suppress(KeyquorumError):
+            yield read_value(version, allow_pickle=allow_pickle)
+
+
+def _built_in(classes: list[object], arguments: Any) -> Iterator[Exception]:
     for kind in classes:
         # SystemExit and KeyboardInterrupt must not end the caller.
         if isinstance(kind, type) and issubclass(kind, Exception):
             with suppress(TypeError, ValueError):  # some classes need special arguments
-                return kind(*arguments)
-    return RuntimeError("the function was ended")
+                yield kind(*arguments)
 
 
 def with_source_lines(traceback: str) -> str:

@@ -66,8 +66,8 @@ def test_the_framework_runs(running, tmp_path, name):
             assert b"answer 42" in result.log
 
 
-def test_the_values_of_scientific_libraries_come_back_without_allow_pickle(tmp_path):
-    packages = ["torch==2.16.0", "pandas", "scipy", "pennylane"]
+def test_the_values_of_scientific_libraries_come_back(tmp_path):
+    packages = ["torch==2.16.0", "qiskit", "pennylane"]
     subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--target", tmp_path, *packages], check=True)
     script = Path(__file__).parents[2] / "support/samples/scientific_results.py"
     subprocess.run([sys.executable, script], env={**os.environ, "PYTHONPATH": str(tmp_path)}, check=True)

@@ -7,7 +7,6 @@ import decimal
 import enum
 import fractions
 import functools
-import io
 import pathlib
 import types
 import typing
@@ -16,7 +15,7 @@ import zoneinfo
 
 import numpy as np
 
-from keyquorum.executor.writer import ValuePickler
+from keyquorum.executor.writer import write_value
 
 RAN = []
 """Each method of the classes below that has run."""
@@ -78,6 +77,15 @@ class Finalised:
         RAN.append("__del__")
 
 
+@dataclasses.dataclass
+class Forwarding:
+    settings: dict
+
+    def __getattr__(self, name):
+        RAN.append("__getattr__")
+        raise AttributeError(name)
+
+
 class Diverged(ArithmeticError):
     def __init__(self, step, *, loss):
         RAN.append("__init__")
@@ -86,8 +94,7 @@ class Diverged(ArithmeticError):
 
 
 def written(value):
-    ValuePickler(file := io.BytesIO()).dump(value)
-    return file.getvalue()
+    return b"".join(write_value(value)[0])
 
 
 def standard_values():

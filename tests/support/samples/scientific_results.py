@@ -1,64 +1,24 @@
-"""A script that sends the values of pandas, SciPy, PyTorch and PennyLane through the writer and the reader.
+"""A script that sends the values of SciPy, PyTorch, Qiskit and PennyLane through the writer and the reader.
 
 It runs in an environment that has these libraries, and fails at the first value that does not come back unchanged.
 """
 
-import io
-
 import numpy as np
-import pandas as pd
 import pennylane as qml
+import qiskit.primitives
 import scipy
 import torch
 
 from keyquorum.executor.values import read_value
-from keyquorum.executor.writer import ValuePickler
+from keyquorum.executor.writer import write_value
 
 
 def returned(value):
     """The value as each of the two readers returns it."""
-    ValuePickler(file := io.BytesIO()).dump(value)
-    found = [read_value(file.getvalue(), allow_pickle=allowed) for allowed in (False, True)]
+    data = b"".join(write_value(value)[0])
+    found = [read_value(data, allow_pickle=allowed) for allowed in (False, True)]
     assert [type(each) for each in found] == [type(value)] * 2, value
     return found
-
-
-def check_pandas():
-    days = pd.date_range("2027-03-27", periods=3, tz="Europe/Zurich", name="day")
-    frame = pd.DataFrame(
-        {
-            "float": [1.5, np.nan, 3.0],
-            "text": ["a", None, "é"],
-            "string": pd.array(["a", None, "b"], "string"),
-            "object": pd.Series(["a", "b", "c"], dtype=object).array,
-            "mixed": [1, "a", (2, 3)],
-            "nullable": pd.array([1, None, 3], "Int32"),
-            "flag": pd.array([True, None, False], "boolean"),
-            "category": pd.Categorical(["b", None, "a"], ["b", "a"], ordered=True),
-            "bin": pd.cut([1, 5, 9], 2),
-            "zoned": days,
-            "naive": days.tz_localize(None),
-            "span": pd.to_timedelta([1, 2, None], "s"),
-            "month": pd.period_range("2027-01", periods=3, freq="M"),
-            "arrow": pd.array([1, None, 3], "int64[pyarrow]"),
-        },
-        index=days,
-    )
-    frame.attrs["unit"] = "hartree"
-    numbers = pd.DataFrame(np.arange(6).reshape(3, 2), index=["x", "x", "y"], columns=["a", "a"])
-    grouped = frame.groupby(["text", "nullable"], dropna=False)[["float"]].agg(["mean", "count"])
-    for table in (frame, frame.iloc[:0], frame.iloc[:, :0], numbers, numbers.T, grouped, pd.DataFrame()):
-        for found in returned(table):
-            pd.testing.assert_frame_equal(found, table, check_exact=True)
-            assert found.attrs == table.attrs
-    for series in (*(frame[name] for name in frame), frame["bin"].value_counts(), numbers.describe().iloc[0]):
-        for found in returned(series):
-            pd.testing.assert_series_equal(found, series, check_exact=True)
-    scalars = (days[0], days[0].tz_convert("UTC"), frame["span"].iloc[0], frame["month"].iloc[0], frame["bin"].iloc[0])
-    assert returned([*scalars, pd.NA, pd.NaT]) == [[*scalars, pd.NA, pd.NaT]] * 2
-    changed = returned(numbers)[0]
-    changed.iloc[0, 0] = 7
-    assert changed.iloc[0, 0] == 7
 
 
 def check_scipy():
@@ -84,8 +44,6 @@ def check_scipy():
             assert repr(found) == repr(result), result
     tested = scipy.stats.ttest_ind(x, y)
     assert returned(tested)[0].confidence_interval() == tested.confidence_interval()
-    for matrix in (scipy.sparse.eye_array(3, format="csr"), scipy.sparse.csc_matrix(np.eye(2))):
-        assert all((found != matrix).nnz == 0 for found in returned(matrix))
 
 
 def check_torch():
@@ -107,7 +65,18 @@ def check_torch():
     assert returned(table.max(1))[0].indices.tolist() == [2, 2]
     assert returned((table.shape, table.dtype))[0] == (torch.Size([2, 3]), torch.float32)
     assert returned(torch.device("cuda:1")) == [torch.device("cuda:1")] * 2
-    assert returned([torch.__version__]) == [[str(torch.__version__)]] * 2
+    assert returned([torch.__version__]) == [[torch.__version__]] * 2
+
+
+def check_qiskit():
+    circuit = qiskit.QuantumCircuit(2)
+    circuit.h(0)
+    circuit.cx(0, 1)
+    circuit.measure_all()
+    result = qiskit.primitives.StatevectorSampler(seed=1).run([circuit]).result()
+    found = read_value(b"".join(write_value((circuit, circuit.data[0].operation, result))[0]), allow_pickle=True)
+    assert found[:2] == (circuit, circuit.data[0].operation)
+    assert found[2][0].data.meas.get_counts() == result[0].data.meas.get_counts()
 
 
 def check_pennylane():
@@ -122,5 +91,5 @@ def check_pennylane():
 
 
 if __name__ == "__main__":
-    for check in (check_pandas, check_scipy, check_torch, check_pennylane):
+    for check in (check_scipy, check_torch, check_qiskit, check_pennylane):
         check()

@@ -6,14 +6,17 @@ import datetime
 import decimal
 import io
 import json
+import pathlib
 import pickle
 import subprocess
 import sys
 import traceback
 import tracemalloc
+import types
 
 import cloudpickle
 import numpy as np
+import pandas as pd
 import polars
 import pyarrow
 import pytest
@@ -89,6 +92,36 @@ def test_an_array_of_an_earlier_release_is_still_read():
     assert read_value(file.getvalue())["a"].tolist() == [0, 1, 2]
 
 
+def test_the_values_that_release_0_5_has_stored_are_still_read():
+    days = array(0, 86_400, dtype="<M8[s]")
+    stored = [
+        Forged("array", [("a", "<i2"), ("", "|V2"), (("title", "b"), "<U1", (1,))], (1,), "C", bytes(8)),
+        Forged(
+            "masked array",
+            array(1),
+            array(1, dtype="|b1"),
+            Forged("numpy scalar", Forged("array", "<i8", (), "C", bytes(8))),
+        ),
+        Forged("sparse", "csc_matrix", (2, 2), array(5), array(0), array(1)),
+        Forged("namespace", {"steps": 3}),
+        Forged("series", Forged("strings", ["a", None], False), Forged("index", days, None, "D"), "name", {}),
+        Forged("index", days, None, "C"),
+        Forged("timestamp", Forged("numpy scalar", Forged("array", "<M8[s]", (), "C", bytes(8))), "Asia/Tokyo"),
+    ]
+    records, masked, sparse, namespace, series, index, stamp = read_value(pickle.dumps(stored))
+    assert (records.dtype.names, masked.fill_value, sparse[0, 1]) == (("a", "b"), 0, 5)
+    assert (namespace, stamp.hour) == (types.SimpleNamespace(steps=3), 9)
+    assert series.equals(pd.Series(["a", None], pd.date_range("1970", periods=2, unit="s")))
+    assert (series.index.freq, index.freq) == ("D", None)  # the name of a custom calendar does not describe it
+
+
+def test_a_sparse_array_shares_no_memory_with_its_indices():
+    shared = array(1)
+    found = read_value(pickle.dumps(Forged("compressed", "csr_array", (1, 2), shared, shared, array(0, 1))))
+    found *= 1 << 20
+    assert found.indices.tolist() == [1]
+
+
 class Forged:
     """Writes any form, as a hostile job can."""
 
@@ -115,7 +148,76 @@ class Call:
         return self.reduced
 
 
+def arrow_stream(table, **options):
+    sink = pyarrow.BufferOutputStream()
+    with pyarrow.ipc.new_stream(sink, table.schema, options=pyarrow.ipc.IpcWriteOptions(**options)) as stream:
+        stream.write(table)
+    return sink.getvalue().to_pybytes()
+
+
+def column_of(extension):
+    field = pyarrow.field("a", pyarrow.binary(8), metadata={"ARROW:extension:name": extension})
+    return pyarrow.table([[bytes(8)]], schema=pyarrow.schema([field]))
+
+
+def array(*numbers, dtype="<i4"):
+    return Forged("array", dtype, (len(numbers),), "C", np.array(numbers, dtype).tobytes())
+
+
+def labelled(label, value):
+    index = Forged("index", Forged("object array", (1,), [label]), None, None)
+    return Forged("series", Forged("object array", (1,), [value]), index, None, {})
+
+
+def changed_later():
+    """The list gets its last element after a tuple has taken it."""
+    items = []
+    items += [holder := (items,), instance("Hashed")]
+    return items, Forged("object array", (1,), [holder])
+
+
+ADDRESS = {"version": 3, "shape": (), "typestr": "|S8", "data": (8, True)}
+ORDERED = collections.OrderedDict()
+ORDERED.__array_interface__ = ADDRESS
+ZEROS = pyarrow.table({"zero": pyarrow.repeat(0, 1000)})
+OLD_ARROW = pyarrow.ipc.MetadataVersion.V4
 ATTACKS = {
+    "an address in a namespace": Forged("namespace", {"__array_interface__": ADDRESS}),
+    "an address as its attribute": Forged("namespace", attributes={"__array_interface__": ADDRESS}),
+    "an address for ctypes": Forged("namespace", {"_as_parameter_": 8}),
+    "an address in an ordered dict": ORDERED,
+    "an address in a result of SciPy": Forged("scipy result", named("scipy.a", "b"), {"__array_interface__": ADDRESS}),
+    "an address as a label": labelled("__cuda_array_interface__", ADDRESS),
+    "a class that forwards attributes": instance("Forwarding", settings={"__array_interface__": ADDRESS}),
+    "an object as a fill value": Forged("masked array", array(1), array(0, dtype="?"), instance("Fit")),
+    "an object as a data type": Forged("dtype", Forged("namespace", {"dtype": Forged("dtype", "<f8")})),
+    "an attribute of an array": Forged("array", "<f8", (0,), "C", b"", attributes={"shape": (9,)}),
+    "an escape sequence as a name": Forged("namespace", {"\x1b[2J": 1}),
+    "a module for a traceback to import": Forged(
+        "exception", [named("builtins", "ImportError")], (), "", attributes={"name": "this", "name_from": "a"}
+    ),
+    "a list that changes later": changed_later(),
+    "a day that does not exist": Call(datetime.date, b"\x07\xeb\x02\xff"),
+    "a character beyond Unicode": Forged("array", "<U1", (1,), "C", b"\xff" * 4),
+    "a unit of no time": Forged("dtype", "<M8[0s]"),
+    "fields without a size": Forged("dtype", [("a", [], (1 << 30,))]),
+    "an index beyond a sparse array": Forged("compressed", "csr_array", (1, 2), array(1), array(9), array(0, 1)),
+    "a row beyond its entries": Forged("compressed", "csr_array", (2, 2), array(), array(), array(0, 1 << 30, 0)),
+    "a diagonal far outside": Forged(
+        "diagonals", "dia_array", (1, 1), Forged("array", "?", (1, 1), "C", b"1"), array(9)
+    ),
+    "a new offset for a shared zone": Forged("pytz zone", "Asia/Tokyo", *[datetime.timedelta(1)] * 2, "X"),
+    "a frequency that does not fit": Forged(
+        "index", array(0, 1 << 33, dtype="<M8[s]"), None, Forged("offset", "Second", 1, False, {})
+    ),
+    "a compressed table": Forged("arrow table", arrow_stream(ZEROS, compression="zstd")),
+    "a compressed batch": Forged("arrow batch", arrow_stream(ZEROS, compression="lz4")),
+    "a compressed table for Polars": Forged("polars frame", arrow_stream(ZEROS, compression="zstd")),
+    "the compression of old streams": Forged(
+        "arrow table", arrow_stream(ZEROS, compression="zstd", metadata_version=OLD_ARROW)
+    ),
+    "an extension with its own code": Forged("arrow table", arrow_stream(column_of("ray.data.arrow_pickled_object"))),
+    "an extension with pointers": Forged("polars frame", arrow_stream(column_of("_POLARS_PYTHON_OBJECT"))),
     "a function": Call(RAN.append, "called"),
     "a class that is no dataclass": Forged("dataclass", named("subprocess", "Popen")),
     "a function as a class": Forged("dataclass", named("os", "system")),
@@ -148,7 +250,27 @@ def test_a_hostile_value_is_refused_and_runs_no_code(name, capsys):
     assert (set(sys.modules) - modules) & {"this", "numpy.f2py.__main__"} == set()
 
 
-LARGE_PART = " " * (1 << 20) + "1"
+def doubled(kind, levels=60):
+    value = kind()
+    for _ in range(levels):
+        value = kind((value, value))
+    return value
+
+
+def in_a_frame(opcodes):
+    """Large enough for the fast path."""
+    opcodes = b"]\x94(" + b"N" * 40_000 + opcodes + b"e."
+    return b"\x80\x05\x95" + len(opcodes).to_bytes(8, "little") + opcodes
+
+
+def one_string_many_times():
+    views = pyarrow.py_buffer(((1 << 20).to_bytes(4, "little") + bytes(12)) * 2000)
+    buffers = [None, views, pyarrow.py_buffer(bytes(1 << 20))]
+    return pyarrow.table({"a": pyarrow.Array.from_buffers(pyarrow.binary_view(), 2000, buffers)})
+
+
+NULLS = pyarrow.table({"a": pyarrow.Array.from_buffers(pyarrow.null(), 1 << 30, [None], 1 << 30)})
+LARGE_PART = "a" * (1 << 20)
 MEMORY_BOMBS = {
     "a memo index": b"\x80\x04Nr\x00\x00\x00\x08.",
     "a memo index as text": b"Np134217728\n.",
@@ -160,15 +282,30 @@ MEMORY_BOMBS = {
     + b".",
     "a length": b"\x80\x05\x96" + (1 << 32).to_bytes(8, "little") + b".",
     "a range in a deque": pickle.dumps(Call(collections.deque, range(1 << 28))),
-    "one part many times": pickle.dumps([Call(decimal.Decimal, LARGE_PART) for _ in range(1100)]),
+    "one part many times": pickle.dumps([Forged("object array", (1100,), [LARGE_PART] * 1100)]),
     "empty rows": pickle.dumps(Forged("sparse", "csr_array", (1 << 30, 1), None, None, None)),
+    "a key that overflows the stack": in_a_frame(b"})" + b"\x85" * 200_000 + b"Ns"),
+    "the same as an element": in_a_frame(b")" + b"\x85" * 200_000),
+    "a list that doubles at each level": pickle.dumps(doubled(list)),
+    "the same in a large value": pickle.dumps([doubled(tuple), [None] * 40_000]),
+    "countless nulls": pickle.dumps(Forged("arrow table", arrow_stream(NULLS))),
+    "one string in many views": pickle.dumps(Forged("polars frame", arrow_stream(one_string_many_times()))),
+    "countless rows without columns": pickle.dumps(Forged("array", "<f8", (1 << 40, 0), "C", b"")),
+    "one array in many columns": pickle.dumps(
+        Forged("data frame", [Forged("array", "?", (1 << 20,), "C", bytes(1 << 20))] * 2000, None, None, {})
+    ),
+    "a range in an exception": pickle.dumps(
+        Forged("exception", [named("builtins", "SyntaxError")], ("", range(1 << 28)), "")
+    ),
+    "a huge exponent": pickle.dumps(decimal.Decimal("1e999999999")),
+    "a huge fraction": pickle.dumps(Forged("fraction", 1 << (1 << 22), 3)),
     "a mask for elements without a size": pickle.dumps(
         Forged("masked array", Forged("array", [], (1 << 32,), "C", b""), Forged("array", "?", (1,), "C", b"1"), None)
     ),
 }
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=pytest.mark.slow) for name in MEMORY_BOMBS])
+@pytest.mark.parametrize("name", MEMORY_BOMBS)
 def test_a_small_value_cannot_fill_the_callers_memory(name):
     tracemalloc.start()
     try:
@@ -202,6 +339,9 @@ TITLE = "\x1b]0;title\x07\x9b2J"
         ImportError(TITLE),
         SyntaxError(TITLE, (TITLE, 1, 1, TITLE)),
         ValueError(ValueError(TITLE)),
+        ValueError(pathlib.Path(TITLE)),
+        ValueError(np.str_(TITLE)),
+        ValueError("title\r\u202e\udc9b"),
         ExceptionGroup(TITLE, [ValueError(TITLE)]),
     ],
     ids=lambda error: type(error).__name__,
@@ -212,7 +352,7 @@ def test_an_exception_brings_no_escape_sequence_to_the_terminal(error):
     shown = "".join(traceback.format_exception(found))
     assert type(found) is type(error)
     assert "title" in shown
-    assert set(shown).isdisjoint("\x1b\x07\x9b")
+    assert set(shown).isdisjoint("\x1b\x07\x9b\r\u202e\udc9b")
 
 
 def test_a_hostile_value_changes_no_member_of_an_enum():
@@ -243,6 +383,7 @@ def raised_and_read(error):
         json.JSONDecodeError("Expecting value", "{", 1),
         subprocess.CalledProcessError(2, ["nvcc"], b"out"),
         FileNotFoundError(2, "No such file", "weights.pt"),
+        OSError(18, "Invalid cross-device link", "old", None, "new"),
         UnicodeDecodeError("utf-8", b"\xff", 0, 1, "invalid start byte"),
         KeyError(("a", 1)),
         ExceptionGroup("two trials", [ValueError("a"), KeyError("b")]),

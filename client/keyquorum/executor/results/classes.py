@@ -1,11 +1,11 @@
-"""Rebuilds instances of the caller's dataclasses, named tuples, enums and exceptions.
+"""Rebuilds instances of the caller's dataclasses, named tuples, enums and exceptions, and sets attributes.
 
 The job chooses the class and the attributes, so these rules hold:
 
 - Only a class that this process has already imported or sent is used.
-- No code of the class runs: no constructor, setter, metaclass or module hook. A class with ``__del__`` or ``__call__``
-  is refused, because its code could run later on the job's data without the caller asking for that method.
-- Nothing is set on a class, and no attribute hides a method.
+- No code of the class runs: no constructor, setter, metaclass or module hook. A class is refused if its code could run
+  later on the job's data without the caller asking for that method, as ``__del__`` and ``__getattr__`` do.
+- Nothing is set on a class. No attribute hides a method, or has a name that a language or a library gives a meaning.
 """
 
 from __future__ import annotations
@@ -15,17 +15,23 @@ import enum
 import importlib
 import inspect
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import cached_property
-from types import FunctionType, MemberDescriptorType, ModuleType
+from types import FunctionType, MemberDescriptorType, ModuleType, SimpleNamespace
 from typing import Any, Final, cast
 
 import cloudpickle
 
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
+from keyquorum.executor.results.limits import POINTER_BYTES, Budget, exactly, list_of, needs_pickle, one_of
+from keyquorum_core.errors import KeyquorumError, RefusedError, printable
 
+POINTER_PROTOCOLS: Final = (
+    *("__array_interface__", "__array_struct__"),
+    *("__cuda_array_interface__", "__sycl_usm_array_interface__"),
+)
+"""The attributes from which libraries take the address of an array."""
+_HOOKS: Final = frozenset({"__del__", "__call__", "__getattr__", "_as_parameter_", *POINTER_PROTOCOLS})
 _RESULT_PACKAGES: Final = frozenset(
     {"numpy.linalg", "scipy.integrate", "scipy.linalg", "scipy.optimize", "scipy.signal", "scipy.stats"}
 )
@@ -35,6 +41,9 @@ _PASSIVE_METHODS: Final = frozenset(
     for name in "init new post_init repr str format getnewargs getstate setstate replace annotate_func".split()  # noqa: SIM905
 )
 """The special methods that no container and no library calls on the elements of a value."""
+_CLASS_COST: Final = 1 << 18
+"""What making a class counts in the budget, in addition to a hundredth of this for each field."""
+_MAX_FLAGS: Final = 4096
 
 
 class AttributeDict(dict[str, Any]):
@@ -47,105 +56,153 @@ class AttributeDict(dict[str, Any]):
             raise AttributeError(name) from None
 
 
-def needs_pickle(what: str, advice: str = "") -> RefusedError:
-    return RefusedError(
-        Reason.UNSUPPORTED,
-        "the function returned an object that can run code when it is read",
-        expected="data: numbers, strings, dates, arrays, tensors, data frames, dataclasses, named tuples and enums",
-        actual=ascii(what)[:120],
-        next_step=f"{advice or 'Return its data instead.'} If you trust the job and its packages, set"
-        " allow_pickle=True. A decorated function can then read this value with FUNCTION.result(JOB).",
-    )
-
-
-@dataclass(frozen=True, slots=True)
 class Classes:
-    """``load`` reads a pickle that may run code. It is given only if the caller has allowed that."""
+    """Reads the instances of one value. ``load`` reads a pickle that may run code, if the caller has allowed that."""
 
-    load: Callable[[bytes], Any] | None = None
+    def __init__(self, budget: Budget, load: Callable[[bytes], Any] | None = None) -> None:
+        self._budget = budget
+        self._load = load
+        self._found: dict[tuple[object, ...], Any] = {}
+        self._stand_ins: dict[tuple[object, ...], type] = {}
+        self._members: dict[int, tuple[type, dict[str, Any], bool]] = {}
+        """By the id of a class: the class, its own and inherited members, and whether it has active methods."""
 
-    def named_tuple(self, reference: Any, fields: Any, items: Any) -> tuple[Any, ...]:
-        kind = self._find(reference)
-        if type(fields) is not tuple or type(items) is not tuple or len(fields) != len(items):
+    def rebuild(self, form: str, *parts: Any) -> object:
+        return _FORMS[form](self, *parts)
+
+    def fill(self, instance: object, attributes: object) -> None:
+        """Sets the attributes of an instance that the reader has just made."""
+        members = self._members_of(type(instance))
+        self._budget.spend(16 * POINTER_BYTES * len(exactly(dict, attributes)))
+        for name, value in exactly(dict, attributes).items():
+            member = members.get(exactly(str, name))
+            if self._load is None and _would_change_behaviour(name, member, value):
+                raise needs_pickle(f"the attribute {name}", "It hides a method or has a special name, so rename it.")
+            if type(member) is MemberDescriptorType:
+                member.__set__(instance, value)
+            else:
+                object.__getattribute__(instance, "__dict__")[name] = value
+
+    def has_active_methods(self, kind: type) -> bool:
+        """Whether hashing, comparing or converting an instance could run code that the class's author has written."""
+        self._members_of(kind)
+        return self._members[id(kind)][2]
+
+    def _namespace(self, attributes: object = None) -> object:
+        self.fill(namespace := SimpleNamespace(), {} if attributes is None else attributes)
+        return namespace
+
+    def _named_tuple(self, reference: Any, fields: object, items: object) -> object:
+        kind, names = self._find(reference), list_of((str,), exactly(tuple, fields))
+        if len(names) != len(exactly(tuple, items)):
             raise ValueError("the fields do not fit")
-        if not all(type(name) is str for name in fields):
-            raise TypeError("a field has no name")
-        if kind is None:
-            name = reference[1].rpartition(".")[2]
-            return collections.namedtuple(name, fields, rename=True)(*items)
-        if not issubclass(kind, tuple) or inspect.getattr_static(kind, "_fields", None) != fields:
+        self._budget.spend(POINTER_BYTES * len(names))
+        kind = self._stand_in(reference, names) if kind is None else kind
+        if not issubclass(kind, tuple) or self._members_of(kind).get("_fields") != names:
             raise needs_pickle(_name(reference), "Its fields differ from those of your class with this name.")
-        return cast(tuple[Any, ...], tuple.__new__(self._passive(kind), items))
+        return tuple.__new__(self._passive(kind), exactly(tuple, items))
 
-    def dataclass(self, reference: Any) -> object:
+    def _stand_in(self, reference: Any, fields: tuple[str, ...]) -> type:
+        """A named tuple for a class that only the job has. Its subclass can take that class's attributes."""
+        if (reference, fields) not in self._stand_ins:
+            self._budget.spend(_CLASS_COST * (1 + len(fields) / 100))
+            name = reference[1].rpartition(".")[2]
+            self._stand_ins[reference, fields] = type(name, (collections.namedtuple(name, fields, rename=True),), {})
+        return self._stand_ins[reference, fields]
+
+    def _dataclass(self, reference: Any) -> object:
         kind = self._require(reference)
-        if inspect.getattr_static(kind, "__dataclass_fields__", None) is None:
+        if "__dataclass_fields__" not in self._members_of(kind):
             raise needs_pickle(_name(reference))
         return object.__new__(self._passive(kind))
 
-    def scipy_result(self, reference: Any, items: Any) -> dict[str, Any]:
-        kind = self._find(reference) if reference[0].startswith("scipy.") else None
-        is_result = kind is not None and any(base.__name__ == "OptimizeResult" for base in _bases(kind))
-        result: dict[str, Any] = dict.__new__(kind if kind is not None and is_result else AttributeDict)
-        dict.update(result, dict.items(items))
+    def _scipy_result(self, reference: Any, items: object) -> object:
+        kind = self._find(reference)
+        if kind is not None and not any(base.__name__ == "OptimizeResult" for base in _bases(kind)):
+            self._needs_pickle(_name(reference))
+            kind = None
+        if not reference[0].startswith("scipy."):
+            raise TypeError("this is no result of SciPy")
+        self._budget.spend(16 * POINTER_BYTES * len(exactly(dict, items)))
+        # Its items are its attributes too.
+        if self._load is None and any(_is_special(exactly(str, name)) for name in exactly(dict, items)):
+            raise needs_pickle(_name(reference), "One of its keys is a special name, so rename it.")
+        result: dict[str, Any] = dict.__new__(AttributeDict if kind is None else kind)
+        dict.update(result, exactly(dict, items))
         return result
 
-    def enum(self, reference: Any, name: Any, value: Any) -> object:
+    def _enum(self, reference: Any, name: object, value: object) -> object:
         kind = self._require(reference)
         if not issubclass(kind, enum.Enum):
             raise needs_pickle(_name(reference))
         if type(name) is str:
-            return inspect.getattr_static(kind, "_member_map_")[name]
+            return self._members_of(kind)["_member_map_"][name]
         # A combination of flags has no member. Only the standard library's code may make one.
-        if type(value) is not int or inspect.getattr_static(kind, "_missing_") is not vars(enum.Flag)["_missing_"]:
+        is_flag = self._members_of(kind)["_missing_"] is vars(enum.Flag)["_missing_"]
+        if self._load is None and not (is_flag and type(value) is int and value.bit_length() <= _MAX_FLAGS):
             raise needs_pickle(_name(reference))
         return vars(enum.Enum)["__new__"](kind, value)
 
-    def exception(self, references: Any, arguments: Any, summary: Any) -> BaseException:
+    def _exception(self, references: Any, arguments: object, summary: object) -> BaseException:
         """Uses the first of these classes that this process has. A base class gets the summary as its message."""
-        if type(arguments) is not tuple or type(summary) is not str or type(references) is not list:
-            raise TypeError("this is no exception")
-        for number, reference in enumerate(references):
+        for number, reference in enumerate(exactly(list, references)):
             kind = self._find(reference)
+            if kind is None or not issubclass(kind, BaseException):
+                continue
             # SystemExit must not end the caller, and a job must not speak in the name of the cluster.
-            if kind is None or not issubclass(kind, Exception) or issubclass(kind, KeyquorumError):
+            if self._load is None and (not issubclass(kind, Exception) or issubclass(kind, KeyquorumError)):
                 continue
             builtin: Any = next(base for base in _bases(kind) if base.__module__ == "builtins")
-            given = arguments if number == 0 else (summary,)
+            given = exactly(tuple, arguments) if number == 0 else (exactly(str, summary),)
             if issubclass(kind, BaseExceptionGroup):  # its message cannot be changed afterwards
                 given = tuple(printable(part) if type(part) is str else part for part in given)
             with suppress(TypeError, ValueError, RefusedError):  # some classes need special arguments
+                if issubclass(kind, SyntaxError | BaseExceptionGroup) and given[1:]:
+                    one_of((list, tuple), given[1])  # they would iterate over anything
                 error: BaseException = builtin.__new__(self._passive(kind), *given)
                 builtin.__init__(error, *given)
                 return error
-        return RuntimeError(f"the function was ended by {summary}")
+        raise needs_pickle(_name(references[0]), "Import its class in your own program, or return its text.")
 
-    def _passive(self, kind: Any) -> Any:
-        if self.load is None and any(name in vars(base) for base in _bases(kind) for name in ("__del__", "__call__")):
+    def _needs_pickle(self, name: object) -> None:
+        if self._load is None:
+            raise needs_pickle(exactly(str, name))
+
+    def _passive(self, kind: type) -> Any:
+        members = self._members_of(kind)
+        is_hooked = type(members["__getattribute__"]) is FunctionType or not members.keys().isdisjoint(_HOOKS)
+        if self._load is None and is_hooked:
             raise needs_pickle(f"{kind.__module__}.{kind.__qualname__}")
         return kind
 
+    def _members_of(self, kind: type) -> dict[str, Any]:
+        if id(kind) not in self._members:
+            members = {name: member for base in reversed(_bases(kind)) for name, member in vars(base).items()}
+            self._members[id(kind)] = kind, members, _has_active_methods(kind)
+        return self._members[id(kind)][1]
+
     def _require(self, reference: Any) -> Any:
-        kind = self._find(reference)
-        if kind is None:
+        if (kind := self._find(reference)) is None:
             advice = "Define or import this class in your own program before you read the result."
             raise needs_pickle(_name(reference), advice)
         return kind
 
-    def _find(self, reference: Any) -> Any:
-        if type(reference) is not tuple:
-            raise TypeError("this names no class")
-        module, qualified_name, tracker_id, pickled = reference
-        if not all(type(part) is str for part in (module, qualified_name, tracker_id or "")):
-            raise TypeError("this names no class")
+    def _find(self, reference: object) -> Any:
+        key = list_of((str, bytes, type(None)), exactly(tuple, reference))
+        if key not in self._found:
+            self._found[key] = self._look_up(*key)
+        return self._found[key]
+
+    def _look_up(self, module: str, qualified_name: str, tracker_id: str | None, pickled: bytes | None) -> Any:
+        self._budget.spend(POINTER_BYTES * (len(exactly(str, module)) + len(exactly(str, qualified_name))))
         if pickled is not None:  # the job has defined it, so a class of this name here is another one
-            return None if self.load is None else self.load(pickled)
+            return None if self._load is None else self._load(pickled)
         if (sent := cloudpickle.cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(tracker_id)) is not None:
             return sent
         package = ".".join(module.split(".")[:2])
-        if self.load is not None or package in _RESULT_PACKAGES:
+        if self._load is not None or package in _RESULT_PACKAGES:
             with suppress(ImportError):
-                importlib.import_module(package if self.load is None else module)
+                importlib.import_module(package if self._load is None else module)
         found: object = sys.modules.get(module)
         for name in qualified_name.split("."):
             is_scope = issubclass(type(found), ModuleType | type)
@@ -153,32 +210,37 @@ class Classes:
         return found if issubclass(type(found), type) else None
 
 
-def fill(instance: object, attributes: Any, *, is_trusted: bool = False) -> None:
-    """Sets the attributes of an instance that :class:`Classes` has just made."""
-    kind = type(instance)
-    for name, value in dict.items(attributes):
-        if type(name) is not str:
-            raise TypeError("an attribute has no name")
-        member = next((vars(base)[name] for base in _bases(kind) if name in vars(base)), None)
-        if not is_trusted and _would_change_behaviour(name, member, value):
-            raise needs_pickle(f"{kind.__module__}.{kind.__qualname__}", "One of its attributes would hide a method.")
-        if type(member) is MemberDescriptorType:
-            member.__set__(instance, value)
-        else:
-            with suppress(AttributeError):  # the base class that stands in for the job's class has no dictionary
-                object.__getattribute__(instance, "__dict__")[name] = value
+_FORMS: Final[dict[str, Callable[..., object]]] = {
+    "namespace": Classes._namespace,
+    "named tuple": Classes._named_tuple,
+    "dataclass": Classes._dataclass,
+    "scipy result": Classes._scipy_result,
+    "enum": Classes._enum,
+    "exception": Classes._exception,
+    "needs pickle": Classes._needs_pickle,
+    "pickled": lambda classes, mark, value: value if classes._load else classes._needs_pickle("a pickle"),
+}
 
 
-def _would_change_behaviour(name: str, member: object, value: Any) -> bool:
+def _is_special(name: str) -> bool:
+    """Such as NumPy's ``__array_interface__``, or ``_as_parameter_`` of ctypes. ``repr`` shows a name unquoted."""
+    return (len(name) > 2 and name[0] == name[-1] == "_") or not name.isprintable()
+
+
+def _would_change_behaviour(name: str, member: Any, value: Any) -> bool:
     """``member`` is what the class has under this name."""
     if name == "__notes__":
         return type(value) is not list or any(type(note) is not str for note in value)
+    if member is None:
+        return _is_special(name)
+    if type(member) is MemberDescriptorType and member.__objclass__.__module__ == "builtins":
+        # With `name_from`, printing the traceback of an ImportError imports the module that it names.
+        return name not in ("name", "path") or type(value) is not str
     is_method = type(member) is not cached_property and inspect.ismethoddescriptor(member)
-    return (name.startswith("__") and name.endswith("__")) or is_method or type(member) is FunctionType
+    return _is_special(name) or is_method or type(member) is FunctionType
 
 
-def has_active_methods(kind: type) -> bool:
-    """Whether hashing, comparing or converting an instance could run code that the class's author has written."""
+def _has_active_methods(kind: type) -> bool:
     own = (vars(base) for base in _bases(kind) if base.__module__ not in ("builtins", "enum"))
     return any(
         name.startswith("__")
@@ -190,8 +252,8 @@ def has_active_methods(kind: type) -> bool:
     )
 
 
-def _bases(kind: type) -> Iterator[type]:
-    return iter(cast(tuple[type, ...], vars(type)["__mro__"].__get__(kind)))
+def _bases(kind: type) -> tuple[type, ...]:
+    return cast(tuple[type, ...], vars(type)["__mro__"].__get__(kind))
 
 
 def _name(reference: tuple[str, ...]) -> str:

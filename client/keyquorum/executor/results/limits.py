@@ -1,99 +1,66 @@
-"""Keeps a small hostile value from filling the caller's memory."""
+"""The checks that all parts of the reader share: exact types, and a bound on what a small value can cost."""
 
 from __future__ import annotations
 
-import pickle
-import pickletools
-import re
-import sys
-from collections import deque
 from typing import Any, Final
 
 from keyquorum_core.errors import Reason, RefusedError
 
-_FREE_BYTES: Final = 1 << 30
-_GROWTH: Final = 32
+POINTER_BYTES: Final = 8
+GROWTH: Final = 32
 """A byte of an honest pickle can become a pointer, which a few nested forms each copy once."""
-_POINTER_BYTES: Final = 8
-_STOP: Final = ord(pickle.STOP)
-_FRAME: Final = ord(pickle.FRAME)
-_LENGTH_BYTES: Final = {_FRAME: 8} | {
-    ord(opcode.code): 8 if opcode.arg.n == pickletools.TAKEN_FROM_ARGUMENT8U else 4
-    for opcode in pickletools.opcodes
-    if opcode.arg is not None and opcode.arg.n < pickletools.TAKEN_FROM_ARGUMENT1
-}
-"""For each opcode with a long argument, the size of the number that states the argument's length."""
+_FREE_BYTES: Final = 1 << 30
+_TRUST: Final = (
+    "If you trust the job and its packages, set allow_pickle=True."
+    " A decorated function can then read this value with FUNCTION.result(JOB)."
+)
 
 
-def _short_opcodes() -> re.Pattern[bytes]:
-    """Matches a run of opcodes with short arguments. A loop in Python would take far longer than the unpickler."""
-    codes: dict[int, bytes] = {}
-    for opcode in pickletools.opcodes:
-        size = 0 if opcode.arg is None else opcode.arg.n
-        if opcode.name not in ("STOP", "FRAME", "LONG_BINPUT"):
-            codes[size] = codes.get(size, b"") + b"\\x%02x" % ord(opcode.code)
-    fixed = [b"[%b].{%d}" % (names, size) for size, names in sorted(codes.items()) if size >= 0]
-    counted = b"|".join(b"\\x%02x.{%d}" % (size, size) for size in range(256))
-    return re.compile(b"(?s)(?:%b|[%b](?:%b))*+" % (b"|".join(fixed), codes[pickletools.TAKEN_FROM_ARGUMENT1], counted))
+def exactly[T](kind: type[T], value: object) -> T:
+    if type(value) is not kind:
+        raise TypeError(f"a part is no {kind.__name__}")
+    return value
 
 
-_SHORT_OPCODES: Final = _short_opcodes()
+def one_of(kinds: tuple[type, ...], value: object) -> Any:
+    if type(value) not in kinds:
+        raise TypeError("a part has another type")
+    return value
 
 
-def check_opcodes(data: bytes | memoryview) -> None:
-    """Raises :class:`ValueError` for a length beyond the pickle's end, and for opcodes that no writer uses.
-
-    The unpickler would allocate any length, and a table as large as any index of ``PUT`` or ``LONG_BINPUT``. It drops
-    the rest of a frame that ends inside an opcode or has another frame in it, and would then see other opcodes."""
-    position, frame_end = 0, 0
-    while True:
-        end = frame_end if position < frame_end else len(data)
-        run = _SHORT_OPCODES.match(data, position, end)
-        if run is None or run.end() == len(data):
-            break
-        if (position := run.end()) == end:
-            continue
-        opcode = data[position]
-        if opcode == _STOP:
-            return
-        if opcode not in _LENGTH_BYTES or (opcode == _FRAME and position < frame_end):
-            break
-        start = position + 1 + _LENGTH_BYTES[opcode]
-        after = start + int.from_bytes(data[position + 1 : start], "little")
-        if after > end:
-            break
-        position, frame_end = (start, after) if opcode == _FRAME else (after, frame_end)
-    raise ValueError("this is no pickle of a value")
+def list_of(kinds: tuple[type, ...], values: object) -> Any:
+    """``values`` is a list or a tuple."""
+    if not set(map(type, one_of((list, tuple), values))).issubset(kinds):
+        raise TypeError("an element has another type")
+    return values
 
 
-class CopyBudget:
+def needs_pickle(what: str, advice: str = "Return its data instead.") -> RefusedError:
+    return RefusedError(
+        Reason.UNSUPPORTED,
+        "the function returned an object that cannot be rebuilt safely and exactly",
+        expected="data: numbers, strings, dates, arrays, tensors, data frames, dataclasses, named tuples and enums",
+        actual=ascii(what[:120]),
+        next_step=f"{advice} {_TRUST}",
+    )
+
+
+class Budget:
     """Counts what the reader copies. A pickle can name one large part many times, or a long range by its ends."""
 
     def __init__(self, received_bytes: int) -> None:
-        self._limit = _FREE_BYTES + _GROWTH * received_bytes
-        self._spent = 0
+        self.limit = _FREE_BYTES + GROWTH * received_bytes
+        self._spent = 0.0
 
-    def spend_on(self, parts: tuple[Any, ...], form: str = "") -> tuple[Any, ...]:
-        """Returns ``parts``. Raises :class:`RefusedError` if a value made of them could exceed the budget."""
-        self._spent += sum(map(_size, parts))
-        if form == "sparse" and parts[0][:3] in ("csr", "csc"):  # these have an entry for each row or column
-            self._spent += _POINTER_BYTES * abs(int.__index__(parts[1][parts[0][:3] == "csc"]))
-        if self._spent > self._limit:
-            raise RefusedError(
-                Reason.TOO_LARGE,
-                "the function's return value would need far more memory than its size",
-                expected=f"at most {self._limit} bytes",
-                next_step="Return it in parts, and a sparse array in the format COO.",
-            )
-        return parts
+    def spend(self, cost: float) -> None:
+        self._spent += cost
+        if self._spent > self.limit:
+            raise self.exceeded()
 
-
-def _size(part: Any) -> int:
-    if type(part) in (bytes, bytearray, memoryview, str):
-        return len(part)
-    if type(part) in (list, tuple, dict, set, frozenset, deque, range):
-        return _POINTER_BYTES * len(part)
-    # Elements without a size and a range index need no memory, until a library makes a mask or a column for them.
-    if issubclass(type(part), getattr(sys.modules.get("numpy"), "ndarray", ())):
-        return int(max(part.size, part.nbytes))
-    return len(part) if issubclass(type(part), getattr(sys.modules.get("pandas"), "Index", ())) else 0
+    def exceeded(self) -> RefusedError:
+        return RefusedError(
+            Reason.TOO_LARGE,
+            "the function's return value is nested too deeply, or would need far more memory than its size",
+            expected=f"at most {self.limit} bytes",
+            next_step=f"Return it in parts, and a large shared part only once. {_TRUST}",
+        )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import re
 import sys
+import traceback
 from contextlib import suppress
 from types import MemberDescriptorType
 from typing import Final
@@ -13,7 +14,8 @@ from keyquorum.cluster.arguments import wrong
 from keyquorum_core.errors import printable
 
 _COLOURS_AND_MOVES: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
-_CONTROLS: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
+_CONTROLS: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]|\r(?!\n)")
+"""These control a terminal, or reorder its text. A stream can write a surrogate as any byte."""
 _SHOWN_MEMBERS: Final = ("strerror", "msg", "text", "filename", "reason", "encoding")
 """Members of built-in exceptions that a traceback shows without quoting them."""
 
@@ -27,8 +29,18 @@ def shows_output(option: object) -> bool:
     return option
 
 
-def remove_escapes(error: BaseException) -> None:
-    """Python prints an uncaught exception's message and notes as they are. No code of its class runs here."""
+def make_plain(error: BaseException) -> bool:
+    """Python prints an uncaught exception as it is. Returns whether its text is free of control characters now.
+
+    The text can also come from a part that is no string, such as a path."""
+    _remove_escapes(error)
+    try:
+        return not _CONTROLS.search(f"{error}{''.join(traceback.format_exception(error))}")
+    except Exception:  # the job has chosen the attributes that its class formats
+        return False
+
+
+def _remove_escapes(error: BaseException) -> None:
     errors, seen = [error], set()
     while errors:
         if id(error := errors.pop()) in seen:
