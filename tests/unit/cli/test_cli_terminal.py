@@ -67,7 +67,7 @@ def test_off_a_terminal_nothing_is_drawn(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.slow
-async def test_a_log_is_plain_on_a_terminal_and_exact_elsewhere(
+async def test_a_log_is_plain_on_a_terminal_and_in_a_pipe(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     coordinator = FakeCoordinator(the_world(), run=lambda files: (0, {}, HOSTILE_LOG))
@@ -78,12 +78,12 @@ async def test_a_log_is_plain_on_a_terminal_and_exact_elsewhere(
     file = io.BytesIO()
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(file))
     assert await command(coordinator, tmp_path, ["job", "logs", job]) == [0]
-    assert file.getvalue() == HOSTILE_LOG
+    piped = file.getvalue().decode()
     terminal = Terminal()
     monkeypatch.setattr(sys, "stdout", terminal)
     assert await command(coordinator, tmp_path, ["job", "logs", job]) == [0]
     mark = "\N{REPLACEMENT CHARACTER}"
-    assert terminal.getvalue() == f"fine\n\tindented\n{mark}[2J{mark}]0;owned{mark} {mark}\n"
+    assert terminal.getvalue() == piped == f"fine\n\tindented\n{mark}[2J{mark}]0;owned{mark} {mark}\n"
 
 
 @pytest.mark.slow
