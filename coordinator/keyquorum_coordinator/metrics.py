@@ -165,6 +165,11 @@ class CoordinatorMetrics:
             registry=registry,
         )
         self.store_works.set(1)
+        self.disk_free = Gauge(
+            "keyquorum_coordinator_disk_free",
+            "The free part of the disk with the coordinator's folder, from 0 to 1",
+            registry=registry,
+        )
         self.epochs_without_backup = Gauge(
             "keyquorum_coordinator_epochs_without_backup",
             "Epochs in use that are not in the newest backups of a quorum of custodians",

@@ -62,6 +62,11 @@ class CustodianMetrics:
             "1 if this custodian can release keys; 0 while it is locked, its disk is full or its token is missing.",
             registry=self.registry,
         )
+        self.disk_free = Gauge(
+            "keyquorum_custodian_disk_free",
+            "The free part of the keystore's disk, from 0 to 1.",
+            registry=self.registry,
+        )
         self.window = Gauge(
             "keyquorum_custodian_window", "Number of the current 30-second window.", registry=self.registry
         )

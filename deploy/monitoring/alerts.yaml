@@ -18,6 +18,17 @@ groups:
         annotations:
           summary: No process of {{ $labels.job }} is left. If you removed it on purpose, this alert ends after a day.
           manual: docs/guides/setup/monitoring.md
+      - alert: KeyquorumDiskFills
+        expr: >- # less than 15 % is free, or half is used and the rest lasts less than a week at the last day's rate
+          keyquorum_coordinator_disk_free < 0.15
+          or (keyquorum_coordinator_disk_free < 0.5 and predict_linear(keyquorum_coordinator_disk_free[1d], 604800) < 0)
+          or keyquorum_custodian_disk_free < 0.15
+          or (keyquorum_custodian_disk_free < 0.5 and predict_linear(keyquorum_custodian_disk_free[1d], 604800) < 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk will soon be full, and this node then stops releasing keys. Enlarge it.
+          manual: docs/guides/operator/capacity.md#disks
   - name: keyquorum-coordinator
     rules:
       - alert: KeyquorumDatabaseFails

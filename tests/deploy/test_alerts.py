@@ -24,6 +24,8 @@ CASES = [  # series, when healthy, with the fault, alert
     (CO + 'custodian_circuit{custodian="a"}', ZERO, ONE, "CustodianUnreachable"),
     (CO + "release_outages_total", ZERO, RISES, "ReleasesFail"),
     (CO + 'database_works{database="ledger"}', ONE, ZERO, "DatabaseFails"),
+    (CO + "disk_free", "0.3+0x30", "0.1+0x30", "DiskFills"),
+    (CU + "disk_free", "0.3+0x30", "0.45-0.001x30", "DiskFills"),
     (CO + "store_works", ONE, ZERO, "StoreFails"),
     (CO + 'state{state="failing"}', ZERO, ONE, "ClusterFailing"),
     (CO + "ledger_checkpoint_time", NOW, ZERO, "LedgerStandsStill"),

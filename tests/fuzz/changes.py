@@ -11,12 +11,15 @@ from keyquorum_core.changes.transfers import Acceptance, OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import peek_payload, peek_type
 from keyquorum_core.datasets.deletion import DELETION_TYPE, Deletion
+from keyquorum_core.ledger.entry_index import EntryIndex, IndexStatement
 from keyquorum_core.migration.epoch_lists import OldEpochs
 from keyquorum_core.migration.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin
 from keyquorum_runtime.readiness.verdicts import ReleaseDryRun
 from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load
+
+_INDEX_STATEMENT = IndexStatement(cluster_id="1" * 64, custodian="ch-1", size=9, root="2" * 64, index_sha256="3" * 64)
 
 
 def _envelopes(*types):
@@ -68,5 +71,7 @@ CHANGES = (
     ),
     Target("old-epochs", lambda data: OldEpochs.read(Bulletin.parse(data)), _epoch_lists, 1 << 15),
     Target("statement", LedgerStatement.parse, lambda: _payloads(STATEMENT_TYPE)),
+    Target("index-statement", IndexStatement.parse, lambda: [_INDEX_STATEMENT.payload()]),
+    Target("entry-index", lambda data: EntryIndex.parse(1 << 40, data), lambda: [EntryIndex(9, [0, 5, 8]).packed()]),
     Target("outlook", ReleaseDryRun.parse, lambda: [bytes.fromhex(each["outlook_hex"]) for each in _outlooks()]),
 )

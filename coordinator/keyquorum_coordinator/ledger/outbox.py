@@ -14,6 +14,7 @@ from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_coordinator.ledger.stores.entry_store import RELEASE_PREFIX
 from keyquorum_coordinator.storage.database import Database, OutboxRow
 from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.encoding.transcript import H
@@ -48,7 +49,7 @@ def request_id(kind: str, *subject: str) -> bytes:
 
 def release_id(leaf: bytes) -> bytes:
     """The request id of the leaf that announces a release."""
-    return b"release:" + hashlib.sha256(leaf).digest()
+    return RELEASE_PREFIX + hashlib.sha256(leaf).digest()
 
 
 def enter(session: Session, leaf: LedgerEntry, *subject: str) -> bytes:

@@ -297,6 +297,10 @@ class Sequencer:
         kept = self._ledger.retained_consistency(old, new)
         return kept if kept is not None else await self._read_tree(new, self._ledger.consistency, old, new)
 
+    async def root(self, size: int) -> bytes:
+        """The root of the first ``size`` leaves."""
+        return await self._read_tree(size, self._ledger.root, size)
+
     async def segment(self, first: int, end: int, size: int) -> Segment:
         """The leaves from ``first`` up to, but without, ``end``, with the proof of their place in the first ``size``
         leaves."""

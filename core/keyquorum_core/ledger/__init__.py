@@ -4,6 +4,7 @@
 - ``compact``: the few hashes that are enough to continue a tree
 - ``proofs``: creates inclusion and consistency proofs
 - ``segments``: consecutive leaves with a proof of their place
+- ``entry_index``: the signed list of the entries that a custodian must read
 - ``tiles``: names and contents of the files in which a log is served
 - ``tile_tree``: a Merkle tree that is read from such files
 - ``replay``: verifies a whole log from its leaves

@@ -26,6 +26,7 @@ Read the modules in this order:
 - ``records``: what the checks know of this custodian's own epochs, ceremonies and approvals
 - ``replacements``: what one approval of a change of custodians covers
 - ``permits``: what the checks give to the module that uses seeds
+- ``skipping``: whether a new custodian may skip the ledger's old releases
 - ``transitions``: when a new roster is committed, and when a successor ledger is accepted
 - ``owners``: which identity has an owner's name, and what it has inherited
 - ``release``: whether a share is released

@@ -38,6 +38,8 @@ RECORD: Final = "kek"
 """The name of the sealing record in the table ``meta``."""
 
 _NONCE = 12
+_LEAST_FREED: Final = 1 << 18
+_MOST_REBUILT: Final = 256 << 20
 
 
 def storage(path: Path) -> contextlib.AbstractContextManager[None]:
@@ -301,6 +303,20 @@ class Vault:
             (busy, _, _) = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
         if busy:
             raise StateError(Reason.STATE, f"{self.path} is being read, so deleted data cannot be overwritten yet")
+
+    def shrink(self) -> None:
+        """Give the file's free pages back if they are its larger part. Raises ``STORAGE``."""
+        sizes = "SELECT page_count * page_size, freelist_count * page_size FROM pragma_page_count, pragma_page_size,"
+        ((total, free),) = self._rows(f"{sizes} pragma_freelist_count")
+        used = number(total) - number(free)
+        if number(free) < max(used, _LEAST_FREED) or used > _MOST_REBUILT:
+            return
+        self.settle()
+        with storage(self.path):
+            self._synchronise("FULL")
+            self._db.execute("PRAGMA temp_store=MEMORY")  # a temporary file would keep seeds that are erased later
+            self._db.execute("VACUUM")
+            self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
 def connect(path: Path) -> sqlite3.Connection:

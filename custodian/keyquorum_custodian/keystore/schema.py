@@ -472,7 +472,12 @@ _V14 = """
 ALTER TABLE closed_epochs ADD COLUMN late INTEGER NOT NULL DEFAULT 0;
 """
 
-_MIGRATIONS = (_V1, _V2, _V3, _V4, _V5, _V6, _V7, _V8, _V9, _V10, _V11, _V12, _V13, _V14)
+_V15 = """
+-- For how long after ``released_at`` a job can need the row. NULL if that is not known.
+ALTER TABLE releases ADD COLUMN needed_seconds INTEGER;
+"""
+
+_MIGRATIONS = (_V1, _V2, _V3, _V4, _V5, _V6, _V7, _V8, _V9, _V10, _V11, _V12, _V13, _V14, _V15)
 VERSION = len(_MIGRATIONS)
 
 

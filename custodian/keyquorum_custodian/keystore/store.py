@@ -63,6 +63,8 @@ class StoredRelease(NamedTuple):
     policy_sha256: str
     policy_version: int
     decision_sha256: str
+    needed_seconds: int | None = None
+    """For how long a job can need the record (:mod:`keyquorum_custodian.release.pruning`)."""
 
 
 class Keystore(SeedRecords):
@@ -299,7 +301,8 @@ class Keystore(SeedRecords):
             self._synchronise("NORMAL")
             cursor = self._db.execute(
                 "INSERT OR IGNORE INTO releases (leaf_hash, leaf, owner, released_at, window, development,"
-                " policy_sha256, policy_version, decision_sha256, counted) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+                " policy_sha256, policy_version, decision_sha256, needed_seconds, counted)"
+                " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
                 (*record, counted),
             )
             return cursor.rowcount == 1

@@ -1,8 +1,9 @@
-"""Reads every leaf of the ledger, in order and without a gap (docs/spec/changes.md, "Reading").
+"""Reads the leaves of the ledger in order (docs/spec/changes.md, "Reading").
 
 New leaves come with the checkpoint that contains them, and are verified with a compact range of all earlier ones. A
 custodian that is behind gets segments with their own proofs. Reading stops at a change whose content is missing, so all
-honest custodians have the same state after the same number of leaves.
+honest custodians have the same state after the same number of leaves. The only gaps are the entries that the other
+custodians have stated to be neither changes nor runs (:mod:`keyquorum_custodian.decide.skipping`).
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from keyquorum_core.changes.rules import MAX_CONTENT
 from keyquorum_core.entries.types import ChangeEntry, Run, SuccessorLedgerEntry
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.compact import CompactRange
+from keyquorum_core.ledger.entry_index import MAX_INDEXED, EntryIndex
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.ledger.merkle import HASH_SIZE
 from keyquorum_core.ledger.segments import Segment
@@ -87,6 +89,8 @@ class EntryReader:
         self._recent: deque[tuple[CompactRange, Sequence[bytes]]] = deque(maxlen=_RECENT)
         """The last leaves that were read, each group with the tree before it."""
         self._told = False
+        self.index: EntryIndex | None = None
+        """A verified index of the accepted tree's first entries."""
         self.on_tail: Callable[[int, Sequence[bytes]], None] = lambda first, leaves: None
         """Gets the verified leaves that came with a checkpoint, after the number of the first one."""
 
@@ -191,9 +195,24 @@ class EntryReader:
     def take(self, segment: Segment, tree: CompactRange, contents: Sequence[bytes] = ()) -> None:
         """Read a segment. ``tree`` is what :meth:`Segment.verify` returned for an accepted checkpoint."""
         # A gap could hide a change or a run.
+        if self.index is not None and self.read < segment.first <= self.index.next_from(self.read):
+            self._tree = CompactRange.restore(0, segment.first, segment.before)
+            self._recent.clear()
         if segment.first <= self.read < segment.end:
             self._read(segment.leaves[self.read - segment.first :], contents, tree)
             self.settle()
+
+    def index_of(self, size: int) -> EntryIndex:
+        """The entries among the first ``size`` that a custodian must read. Raises ``LEDGER_UNWITNESSED``."""
+        query = (
+            "SELECT 0 UNION SELECT leaf_index FROM changes WHERE log = ?1 AND leaf_index < ?2"
+            " UNION SELECT leaf_index FROM grant_runs WHERE log = ?1 AND leaf_index < ?2 ORDER BY 1 LIMIT ?3"
+        )
+        # An unread entry could be a change.
+        rows = self._keystore.select(query, self._log, size, MAX_INDEXED + 1) if 0 < size <= self.read else []
+        if not 0 < len(rows) <= MAX_INDEXED:
+            raise RefusedError(Reason.LEDGER_UNWITNESSED, f"this custodian cannot list the first {size} entries")
+        return EntryIndex(size, [number(position) for (position,) in rows])
 
     def settle(self) -> None:
         """Note how many leaves are decided now. Raises ``STORAGE``."""

@@ -1,6 +1,7 @@
 """Releases shares, and stores what the checks need (docs/spec/release.md). ``decide.release`` has the rules.
 
 - ``gate``: gets a permit, has the share made, and records the release
+- ``pruning``: deletes the records that no rule needs any more
 - ``windows``: nonces and answer keys that are valid for seconds
 - ``appraisals``: a cache of accepted evidence
 - ``appraisal_codec``: the encoding of appraisals in the keystore

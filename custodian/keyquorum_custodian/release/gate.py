@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.release.protocol import CustodianAnswer, sign_answer, sign_receipts
 from keyquorum_custodian.canary import Canary
 from keyquorum_custodian.decide.permits import ReleasePermit
@@ -167,6 +168,7 @@ class Gate:
     ) -> tuple[CommitGroup, bool]:
         """Add the release, and a worker's lease, to the keystore's next commit. The second value is whether it counts
         for the quota."""
+        begins_job = isinstance(permit.signed, Manifest) and permit.appraisal is None
         record = StoredRelease(
             leaf_hash=permit.leaf_hash,
             leaf=request.leaf,
@@ -177,6 +179,7 @@ class Gate:
             policy_sha256=permit.decision.bundle_digest,
             policy_version=permit.decision.bundle_version,
             decision_sha256=permit.decision.digest.hex(),
+            needed_seconds=max(0, permit.signed.not_after - permit.now) if begins_job else 0,
         )
         with self._keystore.joined() as group:
             is_new = self._keystore.record_release(record, counted=permit.is_counted)

@@ -31,6 +31,7 @@ from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
 from keyquorum_custodian.metrics import CustodianMetrics
 from keyquorum_custodian.node import CustodianNode, assemble, load_roster
 from keyquorum_custodian.offload import WorkThread
+from keyquorum_custodian.release.pruning import prune_releases
 from keyquorum_custodian.server.calls.advice import AdviceService
 from keyquorum_custodian.server.calls.collateral import CollateralStoreService
 from keyquorum_custodian.server.calls.data_notices import DataNoticeStoreService
@@ -73,6 +74,7 @@ from keyquorum_protos.v1 import (
 from keyquorum_protos.v1.advice_pb2_grpc import add_PolicyAdviceServicer_to_server
 from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralKeeperServicer_to_server
 from keyquorum_protos.v1.firmware_drill_pb2_grpc import add_FirmwareDrillServicer_to_server
+from keyquorum_runtime.disk.space import free_share
 from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.system.loops import Duty, keep_running, monitored
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
@@ -87,6 +89,7 @@ from keyquorum_protos.v1.custodian_pb2 import NewestBackup
 
 _FLUSH_SECONDS = 1.0
 _PREPARE_SECONDS = 10.0
+_PRUNE_SECONDS = 300.0
 _TEST_SECONDS = 5.0
 _LOCK_ANSWER_SECONDS = 1.0
 
@@ -190,6 +193,7 @@ class CustodianServer:
             keep_running(Duty("preparing windows"), self._prepare_windows),
             keep_running(Duty("updating its state", essential=True), self._flush),
             keep_running(Duty("reporting the keystore's state"), self._test_keystore),
+            keep_running(Duty("pruning the records of releases"), self._prune),
             keep_running(Duty("keeping copies of the ledger"), self._copies.keep_tails),
         )
         with node.crashes.watching():
@@ -204,6 +208,7 @@ class CustodianServer:
         node = self._node
         self.metrics.track_window(node.windows.number)
         self.metrics.serving.set_function(lambda: not (node.keystore.problem or node.restore_state.restored))
+        self.metrics.disk_free.set_function(lambda: free_share(node.config.directory))
         self.metrics.epochs.set_function(lambda: len(node.epochs.all()))
         self.metrics.seeds.set_function(lambda: sum(len(held.indices) for held in node.epochs.all()))
         self.metrics.ledger_size.set_function(lambda: node.witness.size)
@@ -241,6 +246,14 @@ class CustodianServer:
                 self._log.info("keys can be released again")
             serving = problem is None
             await self._listeners[0].report(CUSTODIAN, serving=serving)
+
+    async def _prune(self) -> None:
+        node = self._node
+        while True:
+            with self._reported("pruning the records of releases"):
+                for _ in prune_releases(node.keystore, min(node.witness.decided_at, int(node.clock()))):
+                    await asyncio.sleep(0)
+            await asyncio.sleep(_PRUNE_SECONDS)
 
     async def _flush(self) -> None:
         description = CustodianDescriber(self._node)

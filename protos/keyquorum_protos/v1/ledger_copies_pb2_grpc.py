@@ -52,6 +52,16 @@ class LedgerCopiesStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.ReadRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.ReadResponse.FromString,
                 _registered_method=True)
+        self.Index = channel.unary_unary(
+                '/keyquorum.v1.LedgerCopies/Index',
+                request_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TreePrefix.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.IndexResponse.FromString,
+                _registered_method=True)
+        self.Skip = channel.unary_unary(
+                '/keyquorum.v1.LedgerCopies/Skip',
+                request_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipResponse.FromString,
+                _registered_method=True)
         self.State = channel.unary_unary(
                 '/keyquorum.v1.LedgerCopies/State',
                 request_serializer=keyquorum__protos_dot_v1_dot_changes__pb2.Question.SerializeToString,
@@ -85,6 +95,20 @@ class LedgerCopiesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Index(self, request, context):
+        """States which of the first entries a custodian must read (docs/spec/ledger.md, "Skipping old releases").
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Skip(self, request, context):
+        """Gives a custodian that is far behind the others' index. `Keep` may then leave out the entries that are not in it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def State(self, request, context):
         """What is in force by the changes that this custodian has read (docs/spec/changes.md).
         """
@@ -109,6 +133,16 @@ def add_LedgerCopiesServicer_to_server(servicer, server):
                     servicer.Read,
                     request_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.ReadRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.ReadResponse.SerializeToString,
+            ),
+            'Index': grpc.unary_unary_rpc_method_handler(
+                    servicer.Index,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TreePrefix.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.IndexResponse.SerializeToString,
+            ),
+            'Skip': grpc.unary_unary_rpc_method_handler(
+                    servicer.Skip,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipResponse.SerializeToString,
             ),
             'State': grpc.unary_unary_rpc_method_handler(
                     servicer.State,
@@ -199,6 +233,60 @@ class LedgerCopies:
             '/keyquorum.v1.LedgerCopies/Read',
             keyquorum__protos_dot_v1_dot_ledger__copies__pb2.ReadRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_ledger__copies__pb2.ReadResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Index(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.LedgerCopies/Index',
+            keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TreePrefix.SerializeToString,
+            keyquorum__protos_dot_v1_dot_ledger__copies__pb2.IndexResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Skip(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.LedgerCopies/Skip',
+            keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -42,6 +42,10 @@ class LedgerCopiesStub:
     """Gives the custodian copies of leaves. It verifies them against a checkpoint that it accepted, and keeps the newest."""
     Read: _grpc.UnaryUnaryMultiCallable[_ledger_copies_pb2.ReadRequest, _ledger_copies_pb2.ReadResponse]
     """Returns copies of leaves, at most 1 MiB or one leaf."""
+    Index: _grpc.UnaryUnaryMultiCallable[_ledger_copies_pb2.TreePrefix, _ledger_copies_pb2.IndexResponse]
+    """States which of the first entries a custodian must read (docs/spec/ledger.md, "Skipping old releases")."""
+    Skip: _grpc.UnaryUnaryMultiCallable[_ledger_copies_pb2.SkipRequest, _ledger_copies_pb2.SkipResponse]
+    """Gives a custodian that is far behind the others' index. `Keep` may then leave out the entries that are not in it."""
     State: _grpc.UnaryUnaryMultiCallable[_changes_pb2.Question, _ledger_copies_pb2.SignedStatement]
     """What is in force by the changes that this custodian has read (docs/spec/changes.md)."""
 
@@ -58,6 +62,10 @@ class LedgerCopiesAsyncStub(LedgerCopiesStub):
     """Gives the custodian copies of leaves. It verifies them against a checkpoint that it accepted, and keeps the newest."""
     Read: _aio.UnaryUnaryMultiCallable[_ledger_copies_pb2.ReadRequest, _ledger_copies_pb2.ReadResponse]  # type: ignore[assignment]
     """Returns copies of leaves, at most 1 MiB or one leaf."""
+    Index: _aio.UnaryUnaryMultiCallable[_ledger_copies_pb2.TreePrefix, _ledger_copies_pb2.IndexResponse]  # type: ignore[assignment]
+    """States which of the first entries a custodian must read (docs/spec/ledger.md, "Skipping old releases")."""
+    Skip: _aio.UnaryUnaryMultiCallable[_ledger_copies_pb2.SkipRequest, _ledger_copies_pb2.SkipResponse]  # type: ignore[assignment]
+    """Gives a custodian that is far behind the others' index. `Keep` may then leave out the entries that are not in it."""
     State: _aio.UnaryUnaryMultiCallable[_changes_pb2.Question, _ledger_copies_pb2.SignedStatement]  # type: ignore[assignment]
     """What is in force by the changes that this custodian has read (docs/spec/changes.md)."""
 
@@ -89,6 +97,22 @@ class LedgerCopiesServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_ledger_copies_pb2.ReadResponse, _abc.Awaitable[_ledger_copies_pb2.ReadResponse]]:
         """Returns copies of leaves, at most 1 MiB or one leaf."""
+
+    @_abc_1.abstractmethod
+    def Index(
+        self,
+        request: _ledger_copies_pb2.TreePrefix,
+        context: _ServicerContext,
+    ) -> _typing.Union[_ledger_copies_pb2.IndexResponse, _abc.Awaitable[_ledger_copies_pb2.IndexResponse]]:
+        """States which of the first entries a custodian must read (docs/spec/ledger.md, "Skipping old releases")."""
+
+    @_abc_1.abstractmethod
+    def Skip(
+        self,
+        request: _ledger_copies_pb2.SkipRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_ledger_copies_pb2.SkipResponse, _abc.Awaitable[_ledger_copies_pb2.SkipResponse]]:
+        """Gives a custodian that is far behind the others' index. `Keep` may then leave out the entries that are not in it."""
 
     @_abc_1.abstractmethod
     def State(

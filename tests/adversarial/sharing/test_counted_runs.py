@@ -21,6 +21,7 @@ from tests.support.data_sets import ListingScene
 from tests.support.logs.continuations import continue_with
 from tests.support.rights.counted_runs import enter, run_of, show
 from tests.support.scenes import changes
+from tests.support.scenes.releases_made import prune, release_count
 
 
 @pytest.fixture(scope="module")
@@ -53,6 +54,9 @@ def test_custodians_that_never_served_the_grant_refuse_a_run_too_many(scene):
     for names in (("ch-1", "de-1", "se-1"), ("de-1", "se-1", "ch-1")):
         request = enter(scene, ask(scene, grant))
         assert [nodes[name].gate.release(request).custodian for name in names] == list(names)
+    for node in nodes.values():  # the count does not depend on the records of releases
+        prune(node, later=40 * 86400)
+        assert release_count(node.keystore) <= 1
     third = enter(scene, ask(scene, grant))
     assert {reason(node, third) for node in nodes.values()} == {Reason.GRANT}
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from keyquorum_custodian.keystore.store import Keystore, StoredRelease
+from keyquorum_custodian.release.pruning import prune_releases
 
-__all__ = ["release_count", "release_record"]
+__all__ = ["prune", "release_count", "release_record"]
 
 
 def release_count(keystore: Keystore) -> int:
@@ -19,3 +20,10 @@ def release_record(keystore: Keystore, leaf_hash: bytes) -> StoredRelease | None
         leaf_hash,
     )
     return StoredRelease(*rows[0]) if rows else None
+
+
+def prune(node, later=0):
+    """Prune the node's records as its server would, if the decision time were ``later`` seconds later."""
+    node.reader.apply_pending()
+    for _ in prune_releases(node.keystore, node.witness.decided_at + later):
+        pass

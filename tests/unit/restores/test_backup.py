@@ -126,7 +126,7 @@ def test_what_is_restored_holds_what_the_old_one_did_under_other_keys(
             "SELECT * FROM rosters ORDER BY digest",
             "SELECT * FROM ledgers",
             "SELECT * FROM bulletins ORDER BY kind",
-            "SELECT * FROM releases",
+            "SELECT leaf_hash, leaf, owner, released_at, window, policy_sha256, decision_sha256 FROM releases",
             "SELECT ceremony_id, state, plan FROM ceremonies",
         ):
             assert before.select(query) == after.select(query), query

@@ -12,6 +12,7 @@ import grpc.aio
 
 from keyquorum_coordinator.admin.drills.probing import LIFETIME, SKEW
 from keyquorum_coordinator.admin.drills.rehearsal import Rehearsal
+from keyquorum_coordinator.ledger.outbox import release_id
 from keyquorum_core.attestation.binding import report_data
 from keyquorum_core.attestation.development import DevelopmentChip, DevelopmentVendor
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem, WindowNonce
@@ -260,7 +261,7 @@ class _Forger:
             evidence=evidence,
             presentation=sign_presentation(self._signing, job, digest) if evidence else b"",
         )
-        entry = await tools.sequencer.append(leaf, b"release:" + hashlib.sha256(leaf).digest())
+        entry = await tools.sequencer.append(leaf, release_id(leaf))
         refused: dict[str, KeyquorumError] = {}
         given: list[str] = []
         async with await tools.witnesses.release(entry, request) as release:

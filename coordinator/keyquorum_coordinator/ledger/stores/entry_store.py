@@ -1,9 +1,9 @@
-"""The database with leaves that are not in tiles yet, all request ids, and the tree's right edge at the last tile.
+"""The database with leaves that are not in tiles yet, the request ids, and the tree's right edge at the last tile.
 
 A leaf is durable here before a checkpoint covers it. The stored leaves have the numbers ``tiled`` … ``head`` - 1
 without a gap: ``append`` is one transaction, and begins exactly where the previous one ended, even on another machine.
-Leaves are deleted when the object store has their tiles. Request ids are never deleted, so that no leaf is written
-twice.
+Leaves are deleted when the object store has their tiles. Request ids keep a leaf from being written twice. Those of
+releases expire, because custodians accept a release only in its first minutes.
 
 Each log has its own database: a SQLite file, or PostgreSQL. On PostgreSQL, an advisory lock keeps coordinators from
 doing the same work twice. The log's safety does not depend on this lock, but on the primary key here and on the
@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from sqlalchemy import BigInteger, Connection, Integer, LargeBinary, String, delete, func, insert, select, update
+from sqlalchemy import BigInteger, Connection, Integer, LargeBinary, String, delete, func, insert, select, text, update
 from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
@@ -29,6 +29,14 @@ from keyquorum_core.errors import Reason, StateError
 FORMAT = 1
 _IDS_PER_QUERY = 500
 _LOCK_WAIT_MS = 2000
+RELEASE_PREFIX = b"release:"
+_KEPT_RELEASES = 1 << 16
+"""The id of a release expires when so many leaves follow it."""
+_EXPIRE_EVERY = 4096
+_EXPIRE = (
+    "DELETE FROM ledger_requests WHERE request_id IN (SELECT request_id FROM ledger_requests"  # noqa: S608
+    f" WHERE request_id > :first AND request_id < :last AND number < :before LIMIT {8 * _EXPIRE_EVERY})"
+)
 _SERVER = "pg_postmaster_start_time()::text"
 _ADD_LEAF = "INSERT INTO ledger_leaves (number, leaf) VALUES {}"
 _ADD_REQUEST = "INSERT INTO ledger_requests (request_id, number) VALUES {}"
@@ -252,6 +260,9 @@ class EntryStore(SqlStore):
             if done.rowcount != 1:
                 raise MovedError
             connection.execute(delete(LedgerEntryRow).where(LedgerEntryRow.number < tiled))
+            if tiled // _EXPIRE_EVERY > old // _EXPIRE_EVERY and tiled > _KEPT_RELEASES:
+                ids = {"first": RELEASE_PREFIX, "last": RELEASE_PREFIX + b"\xff" * 33}
+                connection.execute(text(_EXPIRE), {**ids, "before": tiled - _KEPT_RELEASES})
             connection.execute(delete(EdgeRow))
             if edge:
                 connection.execute(

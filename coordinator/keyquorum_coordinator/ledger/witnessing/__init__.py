@@ -7,6 +7,7 @@
 - ``spares``: holds release requests for the custodians outside the fastest quorum
 - ``cosignatures``: the newest cosignature of each custodian and witness
 - ``copies``: passes copies of new leaves on to custodians
+- ``skipping``: lets a custodian that is far behind skip the old releases
 - ``independent_witnesses``: asks witnesses outside the cluster for cosignatures
 - ``http_post``: one HTTP request to a witness
 """

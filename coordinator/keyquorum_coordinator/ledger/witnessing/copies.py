@@ -1,7 +1,8 @@
 """Passes copies of new leaves on to the custodians, so that a coordinator that loses leaves can get them back.
 
 This runs in the background and delays no release. Custodians verify each copy against a checkpoint that they accepted.
-They also read every leaf from the first one on, and catch up in this way if they are behind.
+They also read the leaves in order, and catch up in this way if they are behind. One that is far behind skips the old
+releases.
 A custodian keeps the leaves that come with checkpoints by itself. It gets copies only once a second, in case it has
 missed some.
 """
@@ -22,7 +23,9 @@ from keyquorum_coordinator.custodians.bounds import clamp
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_coordinator.ledger.witnessing.skipping import end_before_gap, offer_index
 from keyquorum_core.errors import KeyquorumError, Reason, failure
+from keyquorum_core.ledger.entry_index import EntryIndex
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.ledger.segments import Segment
 from keyquorum_core.ledger.tiles import MAX_ENTRY, TILE_WIDTH
@@ -41,6 +44,8 @@ MAX_TAIL: Final = 1024
 _ANSWER_SECONDS: Final = 10.0
 _FINISH_SECONDS: Final = 3.0
 _EARLY: Final = 10
+_LEAST_SKIPPED: Final = 4 * _AT_ONCE
+_OFFER_AGAIN_SECONDS: Final = 1.0
 
 _log = logger()
 
@@ -62,11 +67,17 @@ class _Progress:
     """How many leaves it has read."""
     early: int = 0
     behind: bool = True
+    index: EntryIndex | None = None
+    """It says which entries the custodian may skip."""
+    next_offer: float = 0.0
 
     def wanted(self, size: int) -> int:
         """The next leaf that it needs of a tree of ``size``. ``size`` or more if it needs none."""
         copied = max(self.end, size - KEPT_LEAVES)
-        return min(copied, self.read)
+        return min(copied, self.read if self.index is None else self.index.next_from(self.read))
+
+    def is_skipping(self, position: int) -> bool:
+        return self.index is not None and position < self.index.size
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,7 +185,9 @@ class Copies:
         size = self._accepted(link)
         ahead: _Sent | None = None
         try:
-            while (first := progress.wanted(size)) < size:
+            while progress.wanted(size) < size:
+                await self._offer_index(link, progress, size - KEPT_LEAVES)
+                first = progress.wanted(size)
                 early = ahead if ahead is not None and ahead.first == first else None
                 # A custodian could leave each unneeded segment waiting, and so fill the coordinator's memory.
                 if ahead is not None and early is None:
@@ -183,9 +196,10 @@ class Copies:
                 # The next segment travels while the custodian verifies this one. It keeps no copies of leaves that are
                 # so old, so the wrong order loses nothing.
                 with contextlib.suppress(KeyquorumError):  # the next turn reports it
-                    if sent.end + _AT_ONCE <= size - KEPT_LEAVES and not sent.has_changes:
+                    follows = sent.end < size and not progress.is_skipping(sent.end)
+                    if follows and sent.end + _AT_ONCE <= size - KEPT_LEAVES and not sent.has_changes:
                         ahead = await self._send(link, progress, sent.end, size)
-                    elif sent.end < size:
+                    elif follows:
                         await self._cut(sent.end, size)
                 kept = await sent.answer
                 clamp(kept)
@@ -195,14 +209,28 @@ class Copies:
                 progress.end, progress.read, progress.early = kept.end, kept.read, 0
                 # An early segment may have overtaken the one before it. It is then sent again.
                 if progress.wanted(size) <= first and early is None:
+                    progress.index = None  # another coordinator can have replaced it
                     return
                 size = self._accepted(link)  # during a long catch-up, the custodian forgets older checkpoints
         finally:
             if ahead is not None:
                 ahead.answer.cancel()
 
+    async def _offer_index(self, link: CustodianLink, progress: _Progress, size: int) -> None:
+        """While too few others answer, the custodian reads on. Waiting for them takes a tenth of its time."""
+        began = time.monotonic()
+        if progress.index is None and size - progress.read >= _LEAST_SKIPPED and began >= progress.next_offer:
+            others = [other for other in self._fanout.links.values() if other is not link]
+            progress.index = await offer_index(link, size, others, self._sequencer, self._accepted)
+            progress.next_offer = began + max(_OFFER_AGAIN_SECONDS, 10 * (time.monotonic() - began))
+
     async def _send(self, link: CustodianLink, progress: _Progress, first: int, size: int) -> _Sent:
-        segment = await self._cut(first, size)
+        segment = None
+        if progress.index is not None and progress.is_skipping(first):
+            end = end_before_gap(progress.index, first, (first // _AT_ONCE + 1) * _AT_ONCE)
+            segment = await self._sequencer.segment(first, end, size)
+        if segment is None or not fit_one_message(segment.leaves):
+            segment = await self._cut(first, size)
         message = _message(self._name, segment)
         message.contents.extend(await self._contents(segment.leaves[max(0, progress.read - first) :]))
         answer = link.ledger_copies.Keep(message, timeout=_ANSWER_SECONDS)

@@ -233,11 +233,10 @@ class Checks:
         which the check of the recipient verifies.
         """
         signed = case.verified.manifest
-        for_owner = not case.request.evidence
-        if for_owner and _needs_job_request(signed) and signed.delegate is None and case.now >= signed.not_after:
+        if _is_for_stored_result(case):
             return
         # Anyone who has seen a manifest could send it again years later.
-        manifest.check_window(signed, case.now, for_owner=for_owner)
+        manifest.check_window(signed, case.now, for_owner=not case.request.evidence)
 
     def _check_key(self, case: _Case) -> None:
         """This custodian serves the epoch, which is active or retired. Canary keys are only for owners of drills, and
@@ -280,9 +279,12 @@ class Checks:
         """The epoch is active, or the job began before the epoch was retired.
 
         This does not apply to an owner's own data: the owner must read the data to encrypt it under the next epoch, so
-        the old epoch serves it until it is destroyed. But a retired epoch accepts no new data.
+        the old epoch serves it until it is destroyed. But a retired epoch accepts no new data. Nor does it apply
+        to the key of an expired job, which no worker can run any more.
         """
         verified = case.verified
+        if _is_for_stored_result(case):
+            return
         if not isinstance(verified.manifest, KeyRequest):
             # A new job could choose a retired epoch whose seeds were stolen.
             self.starts.require_in_time(
@@ -479,6 +481,13 @@ class Checks:
         for grant in limited:
             # In forks of the ledger, a coordinator could spend the last run many times.
             self.runs.require_committed(grant, *run)
+
+
+def _is_for_stored_result(case: _Case) -> bool:
+    """Whether an owner asks for the key of its expired job."""
+    signed = case.verified.manifest
+    is_own = not case.request.evidence and _needs_job_request(signed) and signed.delegate is None
+    return is_own and case.now >= signed.not_after
 
 
 def _needs_job_request(signed: Manifest | KeyRequest) -> TypeGuard[Manifest]:

@@ -11,8 +11,10 @@ from itertools import accumulate
 from typing import Any, Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.ledger.merkle import MAX_SIZE
+from keyquorum_core.ledger.entry_index import EntryIndex, IndexStatement
+from keyquorum_core.ledger.merkle import MAX_SIZE, verify_consistency
 from keyquorum_core.ledger.segments import Segment
+from keyquorum_custodian.decide.skipping import require_stated
 from keyquorum_custodian.dry_runs.verdicts import VerdictCache
 from keyquorum_custodian.ledger.copies import FILE, MAX_LEAVES, EntryCopies
 from keyquorum_custodian.node import CustodianNode
@@ -118,6 +120,32 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
         if request.changes:
             return pb.ReadResponse(leaves=changes.leaves(first), decided=changes.committed_count())
         return pb.ReadResponse(leaves=await asyncio.to_thread(self._copies.read, request.log, first))
+
+    async def Index(self, request: pb.TreePrefix, context: _Context) -> pb.IndexResponse:
+        self._require_prefix(request)
+        index, node = self._reader.index_of(request.size), self._node
+        statement = IndexStatement(
+            cluster_id=node.roster.cluster_id,
+            custodian=node.config.id,
+            size=index.size,
+            root=request.root.hex(),
+            index_sha256=index.digest(),
+        )
+        signed = await asyncio.to_thread(statement.sign, node.identity)
+        return pb.IndexResponse(positions=index.packed(), statement=signed)
+
+    async def Skip(self, request: pb.SkipRequest, context: _Context) -> pb.SkipResponse:
+        prefix, node = request.prefix, self._node
+        self._require_prefix(prefix)
+        index = await asyncio.to_thread(EntryIndex.parse, prefix.size, request.positions)
+        await asyncio.to_thread(require_stated, index, prefix.root, request.statements, node.roster, node.config.id)
+        self._reader.index = index
+        return pb.SkipResponse()
+
+    def _require_prefix(self, prefix: pb.TreePrefix) -> None:
+        # The index of a fork could lack a change that this custodian's history has.
+        root = self._witness.root_at(prefix.accepted)
+        verify_consistency(prefix.size, prefix.root, prefix.accepted, root, tuple(prefix.proof))
 
     async def State(self, request: Question, context: _Context) -> pb.SignedStatement:
         question, attachments = read_question(request), []

@@ -15,7 +15,7 @@ from keyquorum_core.workloads import KEYS_SUBJECT
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.node import CustodianNode
 
-_RECENT: Final = "number > (SELECT max(number) FROM releases) - 100000"
+_RECENT: Final = "number >= coalesce((SELECT number FROM releases ORDER BY number DESC LIMIT 1 OFFSET 100000), 0)"
 """No release is answered while this custodian searches."""
 
 
@@ -57,6 +57,9 @@ def _jobs(node: CustodianNode, text: str) -> Iterator[KnownSubject]:
 def _workers(node: CustodianNode, text: str) -> Iterator[KnownSubject]:
     if is_beginning(text):
         yield from _released(node, '"recipient":"worker","recipient_sha256":"', text, 64)
+        # A lease stays for a day after the records of its releases are pruned.
+        query = f"SELECT DISTINCT recipient_sha256 FROM leases WHERE instr(recipient_sha256, ?) = 1 LIMIT {MAX_FOUND}"  # noqa: S608
+        yield from (KnownSubject(str(worker)) for (worker,) in node.keystore.select(query, text))
     yield from (KnownSubject(each.removeprefix("worker:")) for each in _quarantined(node) if each.startswith("worker:"))
 
 
