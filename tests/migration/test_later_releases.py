@@ -72,7 +72,7 @@ async def test_data_grants_services_and_jobs_go_on_and_revocations_hold(
         services = {each.id: each.state for each in await hospital.services()}
         assert services == {facts["kept"]: "active", facts["ended"]: "revoked"}
 
-        again = await lab.submit(files / "granted", key=KEY, regions=["eu"])
+        again = await lab.submit(files / "granted", key=KEY, regions=["eu"], private=False)
         for job in (facts["finished"], again.id):
             with await lab.result(job) as result:
                 assert dict(result.files) == {"mean": b"40.0"}
@@ -92,10 +92,10 @@ async def test_data_grants_services_and_jobs_go_on_and_revocations_hold(
             assert (kept.files / "data" / "cohort").read_text() == COHORT
 
         with pytest.raises(KeyquorumError) as refused:
-            await lab.submit(files / "revoked", key=KEY, regions=["eu"])
+            await lab.submit(files / "revoked", key=KEY, regions=["eu"], private=False)
         assert refused.value.reason in (Reason.REVOKED, Reason.GRANT)
         forget_revocations(now.layout(), files)
-        admitted = await lab.submit(files / "revoked", key=KEY, regions=["eu"])
+        admitted = await lab.submit(files / "revoked", key=KEY, regions=["eu"], private=False)
         assert await lab.wait(admitted.id, timeout=120) == "failed"
         assert f"ch-1, de-1, is-1 (REVOKED: grant {facts['revoked']} was revoked)" in str(
             (await lab.job(admitted.id)).error

@@ -134,6 +134,7 @@ def collect(ask: Callable[[list[str]], object], root: Path, folder: Path) -> dic
     written to ``folder``, which must be empty.
     """
     write_job(folder / "job")
+    (folder / "job" / "job.toml").write_text("private = false\n" + JOB["job.toml"])  # `job verify` then lists its files
     (write_job(folder / "granted") / "job.toml").write_text(JOB["job.toml"] + '[data]\nmembers = "/data/members"\n')
     (folder / "service").mkdir()
     (folder / "service" / "service.toml").write_text(_SERVICE)

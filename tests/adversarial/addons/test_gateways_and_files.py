@@ -83,7 +83,7 @@ async def test_a_gateway_with_the_new_roster_takes_no_answer_of_replaced_keys(sc
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("command", ["seal", "job pack"])
-async def test_a_profile_warns_of_an_epoch_that_it_has_destroyed(scene, tmp_path, monkeypatch, capsys, command):
+async def test_a_profile_refuses_an_epoch_that_it_has_destroyed(scene, tmp_path, monkeypatch, capsys, command):
     async with connect(scene) as client:
         key = await client.key_export("key-1")
         await client.key_rotate("key-1")
@@ -95,3 +95,4 @@ async def test_a_profile_warns_of_an_epoch_that_it_has_destroyed(scene, tmp_path
     line = f"{command} {job_folder(tmp_path / 'job')} {own} --to {tmp_path}/k --out {tmp_path}/out"
     await asyncio.to_thread(run, f"{line} --classification internal --profile {client.profile.path}".split())
     assert "retired or destroyed" in capsys.readouterr().err
+    assert not (tmp_path / "out").exists()

@@ -63,6 +63,18 @@ def test_no_node_sees_a_mark_and_the_owner_does(running, tmp_path):
         assert client.job(jobs[1]).manifest.entrypoint == COMMAND
 
 
+def test_a_failure_names_the_files_that_were_left_out(running, tmp_path):
+    program = {f"{MARK}.py": "open('weights/model.pt')", ".gitignore": "weights/\n*.csv"}
+    folder = write(tmp_path / "job", JOB | program | {"weights/model.pt": "", "a.csv": ""})
+    with running.connect() as client:
+        job = client.submit(folder, key=running.key)
+    with running.connect() as client:
+        with pytest.raises(keyquorum.JobFailedError, match=r"Left out of its folder: weights/, a\.csv") as caught:
+            client.result(job.id)
+        caught.value.result.close()
+        client.result(client.submit(folder, key=running.key, include="weights/").id).close()
+
+
 def test_a_policy_that_reads_names_needs_the_owners_wish_for_a_public_manifest(running, job):
     rule = '@id("raw") forbid(principal, action, resource is Job) when { resource.unprepared.contains("raw.csv") };'
     given = {"key": running.key, "regions": [running.region]}

@@ -143,11 +143,16 @@ def test_with_two_data_owners_each_needs_the_others_consent_and_the_grantee_need
 
 def test_a_request_cannot_show_other_files_than_its_digest_covers(room, monkeypatch):
     harmless, write_code = methods.read_folder(room.job(START)), methods.write_code
-    monkeypatch.setattr(methods, "write_code", lambda sink, folder, *rest: write_code(sink, harmless, *rest))
+
+    def write_other_code(sink, folder, *rest):
+        private_part = folder.files[0]
+        return write_code(sink, replace(harmless, files=(private_part, *harmless.files)), *rest)
+
+    monkeypatch.setattr(methods, "write_code", write_other_code)
     reports = []
     asked = room.lab.grant_request("ward/set", room.job(COPY), progress=reports.append).id
     assert (reports[-1].stage, reports[-1].done) == ("upload", reports[-1].total)
-    refused(Reason.DIGEST, room.ward.grant_review, asked)
+    assert "files are not those" in refused(Reason.DIGEST, room.ward.grant_review, asked).message
     room.ward.grant_refuse(asked, "damaged")
     assert [(each.state, each.answer) for each in room.lab.grant_reviews() if each.id == asked] == [
         ("refused", "damaged")

@@ -271,7 +271,7 @@ _TRY = "A grant withholds its log. Run it on sample data: keyquorum job try DIR 
 
 def _mentioned_first(names: Sequence[str], log: bytes) -> list[str]:
     end = log[-4096:].decode(errors="replace")
-    return sorted(names, key=lambda name: PurePosixPath(name).stem not in end)
+    return sorted(names, key=lambda name: PurePosixPath(name).name.removesuffix(".py") not in end)
 
 
 class JobFailedError(StateError):

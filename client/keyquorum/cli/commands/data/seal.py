@@ -13,6 +13,7 @@ from keyquorum.cli.ui import output, pipes
 from keyquorum.cli.ui.bars import bars
 from keyquorum.cli.ui.lists import words
 from keyquorum_core.encoding.names import read_aloud
+from keyquorum_core.errors import Reason, RefusedError
 
 if TYPE_CHECKING:
     from keyquorum_core.datasets.sealing_key import SealingKey
@@ -108,9 +109,10 @@ def offline(
         )
     # A file stays valid after a rotation, and after an erasure that operators have ordered.
     if new_data and loaded and loaded.cluster == key.roster.cluster and loaded.has_ended(key.key_id, key.epoch):
-        output.note(
-            f"warning: epoch {key.epoch} of key {key.key_id} is retired or destroyed, so the output may never"
-            f" be decrypted. Get a new file: keyquorum key export {key.key_id} --out FILE"
+        raise RefusedError(
+            Reason.KEY_STATE,
+            f"epoch {key.epoch} of key {key.key_id} is retired or destroyed, so the output might never be decrypted",
+            next_step=f"Get a new file: keyquorum key export {key.key_id} --out FILE",
         )
     warn_if_unconfirmed(key)
     return key, identity

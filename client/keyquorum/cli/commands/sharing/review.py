@@ -56,10 +56,10 @@ def request(
 ) -> None:
     """Ask the owner of a data set for a grant. Only that owner can read your code.
 
-    The owner gets the same files that `job submit` sends. This example asks for three runs that each return one file:
+    The owner gets the same files that `job submit` sends. This example asks for one run that returns one file:
 
     \b
-      keyquorum grant request hospital/cohort analysis --output mean.txt=1KiB --runs 3
+      keyquorum grant request hospital/cohort analysis --output mean.txt=1KiB
     """
     if dry_run:
         show_job(folder, own_keys_of(profile), as_json=as_json)
