@@ -29,10 +29,11 @@ def require_hybrid(auth: Mapping[str, Sequence[bytes]]) -> None:
     if group != _HYBRID:
         raise RefusedError(
             Reason.UNSUPPORTED,
-            "the connection has no post-quantum key exchange",
+            # Other tools show only this message.
+            "the connection has no post-quantum key exchange. For grpcurl, set GODEBUG=tlsmlkem=1",
             expected=f"TLS 1.3 with {_HYBRID}",
             actual=group or "unknown",
-            next_step="Use grpcio 1.83 or later, or a client that was built with Go 1.24 or OpenSSL 3.5 or later.",
+            next_step="Other clients need grpcio 1.83, OpenSSL 3.5 or Go 1.24, or later versions.",
         )
 
 
