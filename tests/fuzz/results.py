@@ -78,7 +78,7 @@ def _plain(data):
 def _samples():
     from tests.support.samples.generated_results import GENERATORS, generated  # other targets need no pandas
 
-    values = results.standard_values() | results.numpy_values()
+    values = results.numpy_values() | results.standard_values()
     return [*values.values(), [results.Hashed()], *(generated(kind, seed) for kind in GENERATORS for seed in range(8))]
 
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from keyquorum.executor.results.classes import Classes
-from keyquorum.executor.results.limits import Budget, exactly, list_of
+from keyquorum.executor.results.limits import CopyBudget, exactly, list_of
 from keyquorum.executor.results.printed import make_plain
 from keyquorum.executor.results.reader import LIBRARY_FORMS, WRITERS, read_data
 from keyquorum.executor.writer import SCALARS, SENT_FILES
@@ -38,7 +38,7 @@ class _TrustingUnpickler(pickle.Unpickler):
 
     def __init__(self, data: bytes | memoryview, buffers: Iterable[memoryview]) -> None:
         super().__init__(io.BytesIO(data), buffers=buffers)
-        self._classes = Classes(Budget(sys.maxsize), load=partial(read_value, allow_pickle=True))
+        self._classes = Classes(CopyBudget(sys.maxsize), load=partial(read_value, allow_pickle=True))
 
     def persistent_load(self, saved: Any) -> Any:
         return LIBRARY_FORMS["array file"](*saved)

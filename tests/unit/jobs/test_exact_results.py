@@ -69,7 +69,7 @@ def ordinary_values():
         pd.Series([np.str_("a")], dtype="string[python]"),
         pd.DateOffset(months=np.int32(1)),
         *(pa.Table.from_pandas(frame.assign(month=pd.Period("2027-01"))), polars.DataFrame(columns)),
-        *(np.eye(2).view(np.matrix), np.ma.masked, np.ma.array(np.int8([1, 2]), [True, False], hard_mask=True)),
+        *(np.eye(2).view(np.matrix), np.ma.masked, np.ma.array(np.int8([1, 2]), mask=[True, False], hard_mask=True)),
         *(scipy.sparse.eye(3), scipy.stats.linregress(x, y)),
         *(scipy.stats.ttest_ind(x, y), scipy.optimize.minimize(np.cos, [3.0], bounds=[(0, 4)])),
     ]

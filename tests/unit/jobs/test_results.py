@@ -115,6 +115,14 @@ def test_the_values_that_release_0_5_has_stored_are_still_read():
     assert (series.index.freq, index.freq) == ("D", None)  # the name of a custom calendar does not describe it
 
 
+def test_an_address_as_the_fill_value_of_a_masked_array_is_refused():
+    masked = np.ma.array([b"x" * 8], mask=[False])
+    masked._fill_value = np.array(None, object)
+    masked._fill_value[()] = types.SimpleNamespace(__array_interface__=ADDRESS)
+    with pytest.raises(RefusedError, match="allow_pickle"):
+        read_value(written(masked))
+
+
 def test_a_sparse_array_shares_no_memory_with_its_indices():
     shared = array(1)
     found = read_value(pickle.dumps(Forged("compressed", "csr_array", (1, 2), shared, shared, array(0, 1))))
@@ -189,7 +197,7 @@ ATTACKS = {
     "an address in a result of SciPy": Forged("scipy result", named("scipy.a", "b"), {"__array_interface__": ADDRESS}),
     "an address as a label": labelled("__cuda_array_interface__", ADDRESS),
     "a class that forwards attributes": instance("Forwarding", settings={"__array_interface__": ADDRESS}),
-    "an object as a fill value": Forged("masked array", array(1), array(0, dtype="?"), instance("Fit")),
+    "an object as a fill value": Forged("masked array", array(1), array(0, dtype="?"), Forged("namespace")),
     "an object as a data type": Forged("dtype", Forged("namespace", {"dtype": Forged("dtype", "<f8")})),
     "an attribute of an array": Forged("array", "<f8", (0,), "C", b"", attributes={"shape": (9,)}),
     "an escape sequence as a name": Forged("namespace", {"\x1b[2J": 1}),

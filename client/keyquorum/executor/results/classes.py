@@ -23,7 +23,7 @@ from typing import Any, Final, cast
 
 import cloudpickle
 
-from keyquorum.executor.results.limits import POINTER_BYTES, Budget, exactly, list_of, needs_pickle, one_of
+from keyquorum.executor.results.limits import POINTER_BYTES, CopyBudget, exactly, list_of, needs_pickle, one_of
 from keyquorum_core.errors import KeyquorumError, RefusedError, printable
 
 POINTER_PROTOCOLS: Final = (
@@ -59,7 +59,7 @@ class AttributeDict(dict[str, Any]):
 class Classes:
     """Reads the instances of one value. ``load`` reads a pickle that may run code, if the caller has allowed that."""
 
-    def __init__(self, budget: Budget, load: Callable[[bytes], Any] | None = None) -> None:
+    def __init__(self, budget: CopyBudget, load: Callable[[bytes], Any] | None = None) -> None:
         self._budget = budget
         self._load = load
         self._found: dict[tuple[object, ...], Any] = {}

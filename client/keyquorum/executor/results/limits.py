@@ -38,14 +38,14 @@ def list_of(kinds: tuple[type, ...], values: object) -> Any:
 def needs_pickle(what: str, advice: str = "Return its data instead.") -> RefusedError:
     return RefusedError(
         Reason.UNSUPPORTED,
-        "the function returned an object that cannot be rebuilt safely and exactly",
+        "the function returned more than plain data, and such an object can run code when it is read",
         expected="data: numbers, strings, dates, arrays, tensors, data frames, dataclasses, named tuples and enums",
         actual=ascii(what[:120]),
         next_step=f"{advice} {_TRUST}",
     )
 
 
-class Budget:
+class CopyBudget:
     """Counts what the reader copies. A pickle can name one large part many times, or a long range by its ends."""
 
     def __init__(self, received_bytes: int) -> None:

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from keyquorum.executor.results import arrays, standard, tables
 from keyquorum.executor.results.classes import Classes
-from keyquorum.executor.results.limits import POINTER_BYTES, Budget, exactly, list_of, needs_pickle, one_of
+from keyquorum.executor.results.limits import POINTER_BYTES, CopyBudget, exactly, list_of, needs_pickle, one_of
 from keyquorum.executor.results.plain import read_literals, read_plain
 from keyquorum.executor.writer import PLAIN_CLASSES, fill, rebuild
 
@@ -84,7 +84,7 @@ class _Reader:
     def __init__(self, data: bytes | memoryview, buffers: list[memoryview]) -> None:
         self._data = memoryview(data)
         self._buffers = iter(buffers)
-        self._budget = Budget(len(data) + sum(map(len, buffers)))
+        self._budget = CopyBudget(len(data) + sum(map(len, buffers)))
         self._classes = Classes(self._budget)
         self._weights: dict[int, float] = {}
         """The bytes that hashing or printing an object visits. A shared part counts each time."""
