@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from keyquorum.cluster.files.known_keys import KnownKeys, Location
-from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.cluster.progress import silent
 from keyquorum.cluster.session import Session
 from keyquorum.data import encryption
@@ -68,7 +68,7 @@ class Moves:
                 "this machine has no record of its folder",
                 next_step="Run `keyquorum service update DIR`.",
             )
-        own_keys = OwnKeys.of(self._session.profile)
+        own_keys = ProfileKeys.of(self._session.profile)
         folder = await asyncio.to_thread(read_service, Path(location.path), wheels_for, own_keys)
         folder = replace(folder, settings=await resolve(self._session, folder.settings))
         # A timer must not deploy work in progress.

@@ -15,7 +15,7 @@ import cloudpickle
 
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.cluster.profile import Profile
 from keyquorum.jobs.folders.selection.select import SelectionRules, including_all
 from keyquorum.jobs.folders.settings import JobSettings
@@ -67,7 +67,7 @@ class FunctionJob:
     def selection(self, profile: Profile) -> SelectionRules:
         """The rules for the files of ``modules``."""
         given = JobSettings().amended({name: self.options.get(name) for name in ("include", "exclude")})
-        return SelectionRules(include=given.include, exclude=given.exclude, own_keys=OwnKeys.of(profile))
+        return SelectionRules(include=given.include, exclude=given.exclude, own_keys=ProfileKeys.of(profile))
 
     async def submit(
         self, client: AsyncClient, files: Mapping[str, bytes], entrypoint: Sequence[str], name: str, **more: Any

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.packages import wheels_for
@@ -70,7 +70,7 @@ class ArrayFolder(JobFolder):
         progress: ProgressCallback = silent,
         contents: Mapping[str, object] | None = None,
         key: str | None = None,
-        own_keys: OwnKeys | None = None,
+        own_keys: ProfileKeys | None = None,
     ) -> ArrayFolder:
         found = read_folder(path, partial(wheels_for, progress=progress), contents, own_keys)
         digest = b"" if key is None else files_digest(found, key, progress)

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
-from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.jobs.folders.attachments.packages import Target, find_packages, wheels_for
 from keyquorum.jobs.folders.attachments.secrets import secrets_file
 from keyquorum.jobs.folders.folder import JobFolder, Wheels, check_bundle, secret_files, select_with
@@ -109,10 +109,10 @@ class ServiceFile(SettingsTable):
 
 
 def read_service(
-    path: Path, wheels_of: Wheels = wheels_for, own_keys: OwnKeys | None = None, *, is_foreign: bool = False
+    path: Path, wheels_of: Wheels = wheels_for, own_keys: ProfileKeys | None = None, *, is_foreign: bool = False
 ) -> JobFolder:
     """Raises :class:`MalformedError`, and the errors of :func:`keyquorum.jobs.folders.folder.read_folder`."""
-    own_keys = own_keys or OwnKeys()
+    own_keys = own_keys or ProfileKeys()
     written = _read_settings(path)
     settings = written.job_settings()
     _require_named_guest(written.service.machines)
@@ -153,7 +153,7 @@ def read_service(
     return JobFolder(path, tuple(sorted(files, key=lambda file: file.name.encode())), settings)
 
 
-def select_service_files(path: Path, own_keys: OwnKeys, *, is_foreign: bool = False) -> FileSelection:
+def select_service_files(path: Path, own_keys: ProfileKeys, *, is_foreign: bool = False) -> FileSelection:
     """Which of the folder's files are sent. A shared service has no command, and so no files."""
     written = _read_settings(path)
     if written.service.shared:

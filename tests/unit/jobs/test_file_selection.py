@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from keyquorum.cli import run
-from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.data.sealed.sources import Plaintext
 from keyquorum.executor.project import Project
 from keyquorum.jobs.folders.folder import read_folder
@@ -209,12 +209,12 @@ def test_a_private_key_is_refused_unless_include_names_it(top, content):
 
 def test_the_profiles_keys_are_never_sent_or_sealed(top):
     write(top, {"main.py": "", "alice-key.pem": PEM, "backup/copy": PEM, "state/jobs/key": ""})
-    own = OwnKeys([top / "alice-key.pem"], top / "state")
+    own = ProfileKeys([top / "alice-key.pem"], top / "state")
     assert sent(top, own_keys=own, include=["alice-key.pem", "backup/copy", "state/"]) == {"main.py"}
     with pytest.raises(RefusedError, match="the secret KEY has a private key of your profile"):
         read_folder(top, contents={"secrets": {"KEY": {"file": top / "backup/copy"}}}, own_keys=own)
     with pytest.raises(RefusedError, match="copy has a private key of your profile"):
-        Plaintext(top / "backup", OwnKeys.with_key_file(top / "alice.key.json"))
+        Plaintext(top / "backup", ProfileKeys.with_key_file(top / "alice.key.json"))
 
 
 def test_a_service_follows_the_same_rule(top):

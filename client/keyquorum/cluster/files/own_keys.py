@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from keyquorum.cluster.profile import Profile
 
 
-class OwnKeys:
+class ProfileKeys:
     """The key files and TLS keys of a profile, and its state folder, which has the keys of jobs."""
 
     def __init__(self, files: Iterable[Path] = (), state_dir: Path | None = None) -> None:
@@ -25,18 +25,18 @@ class OwnKeys:
         """Their real paths."""
 
     @staticmethod
-    def of(profile: Profile) -> OwnKeys:
+    def of(profile: Profile) -> ProfileKeys:
         principals = [principal for principal in (profile.owner, profile.operator) if principal is not None]
         stored = [principal for principal in principals if principal.workload is None]
         files = [principal.key_file for principal in stored]
         files += [key for principal in stored for _, key in principal.tls.pairs]
-        return OwnKeys(files, profile.state_dir)
+        return ProfileKeys(files, profile.state_dir)
 
     @staticmethod
-    def with_key_file(key_file: Path) -> OwnKeys:
+    def with_key_file(key_file: Path) -> ProfileKeys:
         """For work without a profile: ``NAME.key.json``, and the TLS keys that are created beside it."""
         name = glob.escape(key_file.name.removesuffix(".key.json"))
-        return OwnKeys([key_file, *key_file.parent.glob(f"{name}[.-]*key.pem")])
+        return ProfileKeys([key_file, *key_file.parent.glob(f"{name}[.-]*key.pem")])
 
     @cached_property
     def _contents(self) -> set[bytes]:

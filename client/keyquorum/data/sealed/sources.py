@@ -11,7 +11,7 @@ from io import BytesIO, FileIO, RawIOBase
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum_core.datasets.listing import ListedFile, encode_listing
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
@@ -38,9 +38,9 @@ class Plaintext(RawIOBase):
     Raises :class:`UnavailableError` (``NOT_FOUND``).
     """
 
-    def __init__(self, path: Path, own_keys: OwnKeys | None = None) -> None:
+    def __init__(self, path: Path, own_keys: ProfileKeys | None = None) -> None:
         self._open: FileIO | None = None
-        self._own_keys = own_keys or OwnKeys()
+        self._own_keys = own_keys or ProfileKeys()
         self._files: list[_File] = []
         self.layout = "folder" if path.is_dir() else "file"
         try:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.image import read_image
@@ -58,7 +58,7 @@ def read_folder(
     path: Path,
     wheels_of: Wheels = wheels_for,
     contents: Mapping[str, object] | None = None,
-    own_keys: OwnKeys | None = None,
+    own_keys: ProfileKeys | None = None,
     *,
     is_foreign: bool = False,
 ) -> JobFolder:
@@ -71,7 +71,7 @@ def read_folder(
     Raises :class:`UnavailableError` if the folder is missing, :class:`RefusedError` (``BUNDLE``) if it is empty or if a
     bundle cannot contain its files, and :class:`MalformedError` for an invalid ``job.toml``.
     """
-    own_keys = own_keys or OwnKeys()
+    own_keys = own_keys or ProfileKeys()
     settings, selection = select_job_files(path, own_keys, contents, is_foreign=is_foreign)
     selection.report()
     files = list(selection.sent)
@@ -90,7 +90,7 @@ def read_folder(
 
 
 def select_job_files(
-    path: Path, own_keys: OwnKeys, contents: Mapping[str, object] | None = None, *, is_foreign: bool = False
+    path: Path, own_keys: ProfileKeys, contents: Mapping[str, object] | None = None, *, is_foreign: bool = False
 ) -> tuple[JobSettings, FileSelection]:
     """The first half of :func:`read_folder`: the settings, and which of the folder's files are sent."""
     if not path.is_dir():
@@ -109,7 +109,7 @@ def select_job_files(
 
 
 def select_with(
-    path: Path, settings: JobSettings, own_keys: OwnKeys, apart: Mapping[str, str], *, is_foreign: bool
+    path: Path, settings: JobSettings, own_keys: ProfileKeys, apart: Mapping[str, str], *, is_foreign: bool
 ) -> FileSelection:
     """Select the files of a job or a service. ``apart`` has paths that start at the folder, each with a reason."""
     rules = SelectionRules(
@@ -136,7 +136,7 @@ def _named_files(settings: JobSettings) -> dict[str, str]:
 
 
 def _attach(
-    path: Path, settings: JobSettings, wheels_of: Wheels, own_keys: OwnKeys
+    path: Path, settings: JobSettings, wheels_of: Wheels, own_keys: ProfileKeys
 ) -> tuple[list[FolderFile], JobSettings]:
     """The secrets and the software, and the settings with the manifest's options for them."""
     options = replace(settings.options, secrets=tuple(sorted(settings.secrets)))

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.packages import Target, find_packages, wheels_for
 from keyquorum.jobs.folders.attachments.pins import read_pins
@@ -47,7 +47,7 @@ def select_foreign_files(path: Path) -> FileSelection:
     """Which files :func:`read_foreign_folder` takes."""
     _require_harmless(path)
     with _within_depth():
-        return select_job_files(path, OwnKeys(), is_foreign=True)[1]
+        return select_job_files(path, ProfileKeys(), is_foreign=True)[1]
 
 
 @contextmanager

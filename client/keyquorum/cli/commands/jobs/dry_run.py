@@ -10,7 +10,7 @@ import typer
 from keyquorum.cli.ui import output
 
 if TYPE_CHECKING:
-    from keyquorum.cluster.files.own_keys import OwnKeys
+    from keyquorum.cluster.files.own_keys import ProfileKeys
     from keyquorum.jobs.folders.selection.select import FileSelection
 
 DryRunOption = Annotated[
@@ -18,21 +18,21 @@ DryRunOption = Annotated[
 ]
 
 
-def own_keys_of(profile: Path | None) -> OwnKeys:
+def own_keys_of(profile: Path | None) -> ProfileKeys:
     """A dry run needs no profile, no passphrase and no network."""
-    from keyquorum.cluster.files.own_keys import OwnKeys
+    from keyquorum.cluster.files.own_keys import ProfileKeys
     from keyquorum.cluster.profile import load_profile
 
-    return OwnKeys() if profile is None else OwnKeys.of(load_profile(profile, expired=True))
+    return ProfileKeys() if profile is None else ProfileKeys.of(load_profile(profile, expired=True))
 
 
-def show_job(folder: Path, own_keys: OwnKeys, *, as_json: bool) -> None:
+def show_job(folder: Path, own_keys: ProfileKeys, *, as_json: bool) -> None:
     from keyquorum.jobs.folders.folder import select_job_files
 
     show(select_job_files(folder, own_keys)[1], as_json=as_json)
 
 
-def show_service(folder: Path, own_keys: OwnKeys, *, as_json: bool) -> None:
+def show_service(folder: Path, own_keys: ProfileKeys, *, as_json: bool) -> None:
     from keyquorum.services.folder import select_service_files
 
     show(select_service_files(folder, own_keys), as_json=as_json)

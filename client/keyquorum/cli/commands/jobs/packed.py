@@ -56,13 +56,13 @@ def pack(
     """
     from keyquorum.cluster.arguments import unix_time
     from keyquorum.cluster.files.keyfiles import unlock
-    from keyquorum.cluster.files.own_keys import OwnKeys
+    from keyquorum.cluster.files.own_keys import ProfileKeys
     from keyquorum.jobs.folders.attachments.packages import wheels_for
     from keyquorum.jobs.folders.folder import read_folder
     from keyquorum.jobs.packed import packing as packed
 
     key, key_file = offline(to, identity, operators, profile)
-    own_keys = OwnKeys.with_key_file(key_file)
+    own_keys = ProfileKeys.with_key_file(key_file)
     if dry_run:
         show_job(folder, own_keys, as_json=as_json)
         return

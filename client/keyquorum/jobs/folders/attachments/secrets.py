@@ -6,14 +6,14 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.attachments import MAX_SECRET, SECRETS, Secret, write_secrets
 from keyquorum_runtime.disk.files import read_bytes
 
 
-def secrets_file(sources: Mapping[str, str | Path], folder: Path, own_keys: OwnKeys) -> FolderFile:
+def secrets_file(sources: Mapping[str, str | Path], folder: Path, own_keys: ProfileKeys) -> FolderFile:
     """A source is the name of a variable, or a path that starts at ``folder``. Raises :class:`UnavailableError`."""
     values = {}
     for name, source in sources.items():

@@ -23,7 +23,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from keyquorum.cluster.files.own_keys import OwnKeys
+from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.cluster.files.placing import open_unfollowed
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.selection.patterns import IncludeList, PatternList, literal_pattern
@@ -75,7 +75,7 @@ class SelectionRules:
 
     include: Sequence[str] = ()
     exclude: Sequence[str] = ()
-    own_keys: OwnKeys = field(default_factory=OwnKeys)
+    own_keys: ProfileKeys = field(default_factory=ProfileKeys)
     apart: Mapping[str, str] = field(default_factory=dict)
     """The real paths of files that the caller sends in another way or not at all, each with the reason."""
     follows_links: bool = False
