@@ -43,7 +43,20 @@ from benchmarks import (
 )
 from benchmarks.peers import executor
 from benchmarks.peers import table as peers
-from benchmarks.scale import audit, capacity, changes, fleet, gate, growth, ledger, rebuild, status, streaming
+from benchmarks.scale import (
+    audit,
+    capacity,
+    changes,
+    fairness,
+    fleet,
+    gate,
+    growth,
+    ledger,
+    rebuild,
+    status,
+    streaming,
+    years,
+)
 from tests.support.outside.programs import PATH
 
 Part = Callable[[Path], dict[str, object]]
@@ -62,7 +75,9 @@ PUBLISHED: dict[str, Part] = {
     "data-store": data_store.measure,
     "ceremonies": ceremonies.measure,
     "changes": changes.measure,
+    "years": years.measure,
     "capacity": capacity.measure,
+    "fairness": fairness.measure,
     "memory": memory.measure,
     "agent": agent.measure,
     "growth": growth.measure,

@@ -1,46 +1,35 @@
-"""Measures changes in the ledger: how long their commands take, and how fast a custodian catches up.
+"""Measures changes in the ledger: how long their commands take.
 
 A revocation must be in force within two round trips and 100 ms. Each figure is the time until the method has verified
 the statement of every custodian. It is measured without distance, with distant custodians, and with a distant caller;
 the round trips are the added time, divided by one round trip. Lists keep their lifts, so a revocation is also
 measured after one.
 
-The floor of a change is one question to all custodians, with their signed statements. The floor of reading is hashing
-the same leaves into a tree. The time for reading begins when the coordinator is ready, and so includes connecting.
-The processor time for reading is that of custodian and coordinator together. Other work on the machine changes it less.
+The floor of a change is one question to all custodians, with their signed statements.
 """
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import secrets
-import sqlite3
 import statistics
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.release import cpu_seconds
 from benchmarks.support.distance import Distance, move_away
 from keyquorum.admin.revocations.lists import successor
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.profile import load_profile
-from keyquorum_coordinator.config import load_config
-from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_core.revocations import Revocation
-from keyquorum_custodian.ledger.copies import FILE
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import CLUSTER, Layout, create
 from keyquorum_runtime.listeners.ports import choose_port
 from tests.support.agents import push
 from tests.support.cluster import Running
 
-LEAVES = 500_000
-LEAF = b"x" * 400
-"""About the size of a release's leaf."""
 ROUNDS = 15
 ROUND_TRIP_MS = 100
 
@@ -124,54 +113,12 @@ def _figures(times: Mapping[str, float]) -> dict[str, float]:
     return figures
 
 
-def _fill(layout: Layout) -> None:
-    with closing(open_log(load_config(layout.coordinator))) as log:
-        while (at := log.latest.checkpoint.size) < LEAVES:
-            log.add([(b"fill%d" % number, LEAF) for number in range(at, at + 1024)])
-            log.seal()
-
-
-def _wait_for_reading(layout: Layout, name: str) -> None:
-    """A custodian keeps copies of the newest leaves after it has read them."""
-    with closing(sqlite3.connect(layout.custodian(name) / FILE)) as database:
-        while not database.execute("SELECT 1 FROM leaves WHERE number >= ?", (LEAVES - 1,)).fetchone():
-            time.sleep(0.05)
-
-
-def _peak_mib(pid: int) -> float:
-    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM")) / 1024
-
-
-def _hashing_rate() -> float:
-    began = time.process_time()
-    for _ in range(LEAVES):
-        hashlib.sha256(b"\1" + 2 * hashlib.sha256(b"\0" + LEAF).digest()).digest()
-    return LEAVES / (time.process_time() - began)
-
-
 def measure(scratch: Path) -> dict[str, object]:
     layout = create(scratch / "cluster")
     (scratch / "data").write_text("a record")
     found = _over_distance(layout, scratch / "data")
-    _fill(layout)
-    late = (cluster := Cluster(layout)).custodians["ch-1"]
-    try:
-        cluster.start([each for each in (*cluster.custodians.values(), cluster.coordinator) if each is not late])
-        for name, _ in layout.custodians[1:]:
-            _wait_for_reading(layout, name)
-        cluster.coordinator.stop()
-        cluster.start([late])
-        before = _peak_mib(late.pid)
-        cluster.start([cluster.coordinator])
-        began, spent = time.perf_counter(), cpu_seconds([late.pid, cluster.coordinator.pid])
-        _wait_for_reading(layout, "ch-1")
-        spent = cpu_seconds([late.pid, cluster.coordinator.pid]) - spent
-        rate, grown = LEAVES / (time.perf_counter() - began), _peak_mib(late.pid) - before
-    finally:
-        cluster.stop()
     return {
-        "target": "a revocation in two round trips and 100 ms; 100,000 leaves_per_second, in constant memory",
+        "target": "a revocation in two round trips and 100 ms",
         "round_trip_ms": ROUND_TRIP_MS,
         **{step: _figures(times) for step, times in found.items()},
         "revocations_meet_target": all(
@@ -180,8 +127,4 @@ def measure(scratch: Path) -> dict[str, object]:
             for place, each in found[step].items()
         ),
         "revoke_over_floor": found["grant_revoke"]["near"] / found["floor"]["near"],
-        "leaves_per_second": rate,
-        "leaves_per_second_of_cpu": LEAVES / spent,
-        "floor_leaves_per_second": _hashing_rate(),
-        "memory_growth_mib": grown,
     }

@@ -222,11 +222,11 @@ def _keys() -> str:
         _row("a rotation during these requests", _get("ceremonies/releases/rotation_p50_ms"), "ms"),
         _row("repair of 10,000 seeds by 16 custodians", _get("ceremonies/repair/repair_s"), "s", Target(10)),
         _row(
-            "ledger entries per second while a custodian catches up",
-            _get("changes/leaves_per_second"),
-            "",
-            _at_least(1e5),
+            "a custodian's keystore, for each old release", _get("years/keystore_bytes_per_old_release"), "B", Target(1)
         ),
+        _row("its backup, for each old release", _get("years/backup_bytes_per_old_release"), "B", Target(1)),
+        _row("a new custodian catches up with 100,000 releases", _get("years/start_seconds"), "s"),
+        _row("the same with a million, relative to that", _get("years/start_ratio"), "", Target(1.2)),
     )
 
 
