@@ -19,7 +19,7 @@ from types import CodeType, ModuleType
 from typing import Final
 
 from keyquorum.cluster.arguments import words, wrong
-from keyquorum.executor.inherited.environment import Environment, local_time_zone
+from keyquorum.executor.inherited.environment import CallerEnvironment, local_time_zone
 from keyquorum.jobs.folders.selection.select import FileSelection, LeftOut, SelectionRules, select_files
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_runtime.disk.files import read_bytes
@@ -82,14 +82,14 @@ class Project:
                 modules.append(module)
         return modules
 
-    def environment(self) -> Environment:
+    def environment(self) -> CallerEnvironment:
         at_home = {
             name: value if self.mentions(name, value) else None
             for name, value in os.environ.items()
             if not (name in self._given or name in self.per_machine or name.startswith("KEYQUORUM_"))
         }
         is_own = "TZ" in self._given or "TZ" in self.per_machine
-        return Environment(at_home, None if is_own else local_time_zone(), self.names)
+        return CallerEnvironment(at_home, None if is_own else local_time_zone(), self.names)
 
     def mentions(self, *texts: str) -> bool:
         """Whether one of the source files contains all these texts."""

@@ -286,7 +286,7 @@ class IndexResponse(_message.Message):
 Global___IndexResponse: _TypeAlias = IndexResponse  # noqa: Y015
 
 @_typing.final
-class SkipRequest(_message.Message):
+class TakeIndexRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PREFIX_FIELD_NUMBER: _builtins.int
@@ -310,10 +310,10 @@ class SkipRequest(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___SkipRequest: _TypeAlias = SkipRequest  # noqa: Y015
+Global___TakeIndexRequest: _TypeAlias = TakeIndexRequest  # noqa: Y015
 
 @_typing.final
-class SkipResponse(_message.Message):
+class TakeIndexResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
@@ -325,7 +325,7 @@ class SkipResponse(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___SkipResponse: _TypeAlias = SkipResponse  # noqa: Y015
+Global___TakeIndexResponse: _TypeAlias = TakeIndexResponse  # noqa: Y015
 
 @_typing.final
 class SignedStatement(_message.Message):

@@ -52,15 +52,15 @@ class LedgerCopiesStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.ReadRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.ReadResponse.FromString,
                 _registered_method=True)
-        self.Index = channel.unary_unary(
-                '/keyquorum.v1.LedgerCopies/Index',
+        self.StateIndex = channel.unary_unary(
+                '/keyquorum.v1.LedgerCopies/StateIndex',
                 request_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TreePrefix.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.IndexResponse.FromString,
                 _registered_method=True)
-        self.Skip = channel.unary_unary(
-                '/keyquorum.v1.LedgerCopies/Skip',
-                request_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipRequest.SerializeToString,
-                response_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipResponse.FromString,
+        self.TakeIndex = channel.unary_unary(
+                '/keyquorum.v1.LedgerCopies/TakeIndex',
+                request_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TakeIndexRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TakeIndexResponse.FromString,
                 _registered_method=True)
         self.State = channel.unary_unary(
                 '/keyquorum.v1.LedgerCopies/State',
@@ -95,14 +95,14 @@ class LedgerCopiesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def Index(self, request, context):
+    def StateIndex(self, request, context):
         """States which of the first entries a custodian must read (docs/spec/ledger.md, "Skipping old releases").
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def Skip(self, request, context):
+    def TakeIndex(self, request, context):
         """Gives a custodian that is far behind the others' index. `Keep` may then leave out the entries that are not in it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -134,15 +134,15 @@ def add_LedgerCopiesServicer_to_server(servicer, server):
                     request_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.ReadRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.ReadResponse.SerializeToString,
             ),
-            'Index': grpc.unary_unary_rpc_method_handler(
-                    servicer.Index,
+            'StateIndex': grpc.unary_unary_rpc_method_handler(
+                    servicer.StateIndex,
                     request_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TreePrefix.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.IndexResponse.SerializeToString,
             ),
-            'Skip': grpc.unary_unary_rpc_method_handler(
-                    servicer.Skip,
-                    request_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipRequest.FromString,
-                    response_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipResponse.SerializeToString,
+            'TakeIndex': grpc.unary_unary_rpc_method_handler(
+                    servicer.TakeIndex,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TakeIndexRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TakeIndexResponse.SerializeToString,
             ),
             'State': grpc.unary_unary_rpc_method_handler(
                     servicer.State,
@@ -244,7 +244,7 @@ class LedgerCopies:
             _registered_method=True)
 
     @staticmethod
-    def Index(request,
+    def StateIndex(request,
             target,
             options=(),
             channel_credentials=None,
@@ -257,7 +257,7 @@ class LedgerCopies:
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/keyquorum.v1.LedgerCopies/Index',
+            '/keyquorum.v1.LedgerCopies/StateIndex',
             keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TreePrefix.SerializeToString,
             keyquorum__protos_dot_v1_dot_ledger__copies__pb2.IndexResponse.FromString,
             options,
@@ -271,7 +271,7 @@ class LedgerCopies:
             _registered_method=True)
 
     @staticmethod
-    def Skip(request,
+    def TakeIndex(request,
             target,
             options=(),
             channel_credentials=None,
@@ -284,9 +284,9 @@ class LedgerCopies:
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/keyquorum.v1.LedgerCopies/Skip',
-            keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipRequest.SerializeToString,
-            keyquorum__protos_dot_v1_dot_ledger__copies__pb2.SkipResponse.FromString,
+            '/keyquorum.v1.LedgerCopies/TakeIndex',
+            keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TakeIndexRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_ledger__copies__pb2.TakeIndexResponse.FromString,
             options,
             channel_credentials,
             insecure,

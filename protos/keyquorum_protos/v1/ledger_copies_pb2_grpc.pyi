@@ -42,9 +42,9 @@ class LedgerCopiesStub:
     """Gives the custodian copies of leaves. It verifies them against a checkpoint that it accepted, and keeps the newest."""
     Read: _grpc.UnaryUnaryMultiCallable[_ledger_copies_pb2.ReadRequest, _ledger_copies_pb2.ReadResponse]
     """Returns copies of leaves, at most 1 MiB or one leaf."""
-    Index: _grpc.UnaryUnaryMultiCallable[_ledger_copies_pb2.TreePrefix, _ledger_copies_pb2.IndexResponse]
+    StateIndex: _grpc.UnaryUnaryMultiCallable[_ledger_copies_pb2.TreePrefix, _ledger_copies_pb2.IndexResponse]
     """States which of the first entries a custodian must read (docs/spec/ledger.md, "Skipping old releases")."""
-    Skip: _grpc.UnaryUnaryMultiCallable[_ledger_copies_pb2.SkipRequest, _ledger_copies_pb2.SkipResponse]
+    TakeIndex: _grpc.UnaryUnaryMultiCallable[_ledger_copies_pb2.TakeIndexRequest, _ledger_copies_pb2.TakeIndexResponse]
     """Gives a custodian that is far behind the others' index. `Keep` may then leave out the entries that are not in it."""
     State: _grpc.UnaryUnaryMultiCallable[_changes_pb2.Question, _ledger_copies_pb2.SignedStatement]
     """What is in force by the changes that this custodian has read (docs/spec/changes.md)."""
@@ -62,9 +62,9 @@ class LedgerCopiesAsyncStub(LedgerCopiesStub):
     """Gives the custodian copies of leaves. It verifies them against a checkpoint that it accepted, and keeps the newest."""
     Read: _aio.UnaryUnaryMultiCallable[_ledger_copies_pb2.ReadRequest, _ledger_copies_pb2.ReadResponse]  # type: ignore[assignment]
     """Returns copies of leaves, at most 1 MiB or one leaf."""
-    Index: _aio.UnaryUnaryMultiCallable[_ledger_copies_pb2.TreePrefix, _ledger_copies_pb2.IndexResponse]  # type: ignore[assignment]
+    StateIndex: _aio.UnaryUnaryMultiCallable[_ledger_copies_pb2.TreePrefix, _ledger_copies_pb2.IndexResponse]  # type: ignore[assignment]
     """States which of the first entries a custodian must read (docs/spec/ledger.md, "Skipping old releases")."""
-    Skip: _aio.UnaryUnaryMultiCallable[_ledger_copies_pb2.SkipRequest, _ledger_copies_pb2.SkipResponse]  # type: ignore[assignment]
+    TakeIndex: _aio.UnaryUnaryMultiCallable[_ledger_copies_pb2.TakeIndexRequest, _ledger_copies_pb2.TakeIndexResponse]  # type: ignore[assignment]
     """Gives a custodian that is far behind the others' index. `Keep` may then leave out the entries that are not in it."""
     State: _aio.UnaryUnaryMultiCallable[_changes_pb2.Question, _ledger_copies_pb2.SignedStatement]  # type: ignore[assignment]
     """What is in force by the changes that this custodian has read (docs/spec/changes.md)."""
@@ -99,7 +99,7 @@ class LedgerCopiesServicer(metaclass=_abc_1.ABCMeta):
         """Returns copies of leaves, at most 1 MiB or one leaf."""
 
     @_abc_1.abstractmethod
-    def Index(
+    def StateIndex(
         self,
         request: _ledger_copies_pb2.TreePrefix,
         context: _ServicerContext,
@@ -107,11 +107,11 @@ class LedgerCopiesServicer(metaclass=_abc_1.ABCMeta):
         """States which of the first entries a custodian must read (docs/spec/ledger.md, "Skipping old releases")."""
 
     @_abc_1.abstractmethod
-    def Skip(
+    def TakeIndex(
         self,
-        request: _ledger_copies_pb2.SkipRequest,
+        request: _ledger_copies_pb2.TakeIndexRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_ledger_copies_pb2.SkipResponse, _abc.Awaitable[_ledger_copies_pb2.SkipResponse]]:
+    ) -> _typing.Union[_ledger_copies_pb2.TakeIndexResponse, _abc.Awaitable[_ledger_copies_pb2.TakeIndexResponse]]:
         """Gives a custodian that is far behind the others' index. `Keep` may then leave out the entries that are not in it."""
 
     @_abc_1.abstractmethod

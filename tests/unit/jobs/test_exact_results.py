@@ -152,7 +152,7 @@ def test_a_refusal_names_the_class_that_is_no_data():
 
 def test_an_attribute_of_an_ordered_dict_is_rebuilt():
     state = collections.OrderedDict(weight=1)
-    state._metadata = {"scale": np.float32(2), "fit": Fit(0.5)}
+    vars(state).update(_metadata={"scale": np.float32(2), "fit": Fit(0.5)})  # as in a state dict of PyTorch
     assert repr(read_value(written(state))._metadata) == repr(state._metadata)
 
 

@@ -117,7 +117,7 @@ def test_the_values_that_release_0_5_has_stored_are_still_read():
 
 def test_an_address_as_the_fill_value_of_a_masked_array_is_refused():
     masked = np.ma.array([b"x" * 8], mask=[False])
-    masked._fill_value = np.array(None, object)
+    vars(masked).update(_fill_value=np.array(None, object))
     masked._fill_value[()] = types.SimpleNamespace(__array_interface__=ADDRESS)
     with pytest.raises(RefusedError, match="allow_pickle"):
         read_value(written(masked))

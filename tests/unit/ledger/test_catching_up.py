@@ -48,7 +48,7 @@ async def caught_up(order, stops_at=SIZE):
     custodian = Custodian(order, stops_at)
     stub = SimpleNamespace(Keep=custodian.keep, Newest=AsyncMock(return_value=pb.NewestResponse(read=0)))
     link = SimpleNamespace(id="ch-1", connections=1, ledger_copies=stub)
-    sequencer = SimpleNamespace(keys=LogSigner.generate("demo/ledger").keys, segment=segment, root=AsyncMock())
+    sequencer = SimpleNamespace(keys=LogSigner.generate("demo/ledger").keys, segment=segment)
     fanout = SimpleNamespace(links={link.id: link})
     await Copies(sequencer, fanout, lambda link: SIZE, AsyncMock(return_value=[]), lambda *_: None)._update(link)
     return custodian

@@ -53,7 +53,7 @@ class Scene:
 
             return lambda request, timeout: asyncio.ensure_future(send(request, timeout))
 
-        stub = SimpleNamespace(**{method: call(method) for method in ("Newest", "Keep", "Index", "Skip")})
+        stub = SimpleNamespace(**{method: call(method) for method in ("Newest", "Keep", "StateIndex", "TakeIndex")})
         return SimpleNamespace(id=name, connections=1, connected=True, ledger_copies=stub)
 
     async def catch_up(self, *names):
@@ -110,10 +110,10 @@ async def test_only_the_index_that_a_commit_quorum_has_stated_for_this_tree_lets
         reader.take(segment, segment.verify(scene.log.root()), list(scene.log.contents.values()))
         return reader.read
 
-    assert await refusal(scene.services[others[0]].Index, scene.prefix(size)) is Reason.LEDGER_UNWITNESSED
+    assert await refusal(scene.services[others[0]].StateIndex, scene.prefix(size)) is Reason.LEDGER_UNWITNESSED
     await scene.catch_up(*others)
-    assert await refusal(scene.services[others[0]].Index, scene.prefix(size, bytes(32))) is Reason.LEDGER_PROOF
-    answers = [await scene.services[name].Index(scene.prefix(size), None) for name in others]
+    assert await refusal(scene.services[others[0]].StateIndex, scene.prefix(size, bytes(32))) is Reason.LEDGER_PROOF
+    answers = [await scene.services[name].StateIndex(scene.prefix(size), None) for name in others]
     positions, statements = answers[0].positions, [answer.statement for answer in answers]
     index = EntryIndex.parse(size, positions)
     without_change = EntryIndex(size, [position for position in index.positions if position != scene.change])
@@ -128,10 +128,15 @@ async def test_only_the_index_that_a_commit_quorum_has_stated_for_this_tree_lets
         (scene.prefix(size, bytes(32)), positions, statements, Reason.LEDGER_PROOF),
         (scene.prefix(size), positions[8:], statements, Reason.MALFORMED),
     ):
-        assert await refusal(late.Skip, pb.SkipRequest(prefix=prefix, positions=sent, statements=signed)) is reason
+        assert (
+            await refusal(late.TakeIndex, pb.TakeIndexRequest(prefix=prefix, positions=sent, statements=signed))
+            is reason
+        )
     assert read_from(scene.change) == scene.first
 
-    await late.Skip(pb.SkipRequest(prefix=scene.prefix(size), positions=positions, statements=statements), None)
+    await late.TakeIndex(
+        pb.TakeIndexRequest(prefix=scene.prefix(size), positions=positions, statements=statements), None
+    )
     tried = scene.run, scene.change, size, scene.run, size + 1, size
     reached = scene.first, scene.change + 1, scene.change + 1, scene.run + 1, scene.run + 1, size + 1
     assert tuple(map(read_from, tried)) == reached

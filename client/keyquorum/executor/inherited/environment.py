@@ -29,7 +29,7 @@ class TimeZone(NamedTuple):
     """The zone's file, because a job need not have it. It is empty if ``name`` states the rules."""
 
 
-class Environment(NamedTuple):
+class CallerEnvironment(NamedTuple):
     at_home: dict[str, str | None]
     """The variables that stay at home. A value is given only if the files of ``modules`` contain it anyway."""
     time_zone: TimeZone | None
@@ -37,7 +37,7 @@ class Environment(NamedTuple):
     """The names in ``modules``."""
 
 
-_environment = Environment({}, None, frozenset())
+_environment = CallerEnvironment({}, None, frozenset())
 _part = 0
 _missed: set[str] = set()
 """The variables that the caller's code has looked for in vain since the last check."""
@@ -61,7 +61,7 @@ def _rules_of(name: str) -> bytes:
     return b""
 
 
-def enter(part: int, load: Callable[[int], Environment], has_travelled: Callable[[dict[str, Any]], bool]) -> None:
+def enter(part: int, load: Callable[[int], CallerEnvironment], has_travelled: Callable[[dict[str, Any]], bool]) -> None:
     """``has_travelled`` says whether a function with these global variables has come with a call."""
     global _environment, _part
     if part == _part:

@@ -31,6 +31,9 @@ async def offer_index(
     accepted: Callable[[CustodianLink], int],
 ) -> EntryIndex | None:
     """The index of the first ``size`` entries, if the custodian has taken it. Otherwise it must read them all."""
+    signers = [other for other in others if other.connected and accepted(other) >= size]
+    if not signers:
+        return None
     root = await sequencer.root(size)
 
     async def prefix_for(custodian: CustodianLink) -> pb.TreePrefix:
@@ -41,16 +44,16 @@ async def offer_index(
 
     async def ask(other: CustodianLink) -> None:
         with suppress(grpc.aio.AioRpcError, KeyquorumError):
-            answer = await other.ledger_copies.Index(await prefix_for(other), timeout=_ANSWER_SECONDS)
+            answer = await other.ledger_copies.StateIndex(await prefix_for(other), timeout=_ANSWER_SECONDS)
             if (digest := IndexStatement.peek(answer.statement).index_sha256) == _sha256(answer.positions):
                 answers[digest].append(answer)
 
-    await asyncio.gather(*(ask(other) for other in others if other.connected and accepted(other) >= size))
+    await asyncio.gather(*map(ask, signers))
     with suppress(grpc.aio.AioRpcError, KeyquorumError):
         if agreeing := max(answers.values(), key=len, default=None):
             positions, statements = agreeing[0].positions, [answer.statement for answer in agreeing]
-            request = pb.SkipRequest(prefix=await prefix_for(link), positions=positions, statements=statements)
-            await link.ledger_copies.Skip(request, timeout=_ANSWER_SECONDS)
+            request = pb.TakeIndexRequest(prefix=await prefix_for(link), positions=positions, statements=statements)
+            await link.ledger_copies.TakeIndex(request, timeout=_ANSWER_SECONDS)
             return EntryIndex.parse(size, positions)
     return None
 

@@ -121,7 +121,7 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
             return pb.ReadResponse(leaves=changes.leaves(first), decided=changes.committed_count())
         return pb.ReadResponse(leaves=await asyncio.to_thread(self._copies.read, request.log, first))
 
-    async def Index(self, request: pb.TreePrefix, context: _Context) -> pb.IndexResponse:
+    async def StateIndex(self, request: pb.TreePrefix, context: _Context) -> pb.IndexResponse:
         self._require_prefix(request)
         index, node = self._reader.index_of(request.size), self._node
         statement = IndexStatement(
@@ -134,13 +134,13 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
         signed = await asyncio.to_thread(statement.sign, node.identity)
         return pb.IndexResponse(positions=index.packed(), statement=signed)
 
-    async def Skip(self, request: pb.SkipRequest, context: _Context) -> pb.SkipResponse:
+    async def TakeIndex(self, request: pb.TakeIndexRequest, context: _Context) -> pb.TakeIndexResponse:
         prefix, node = request.prefix, self._node
         self._require_prefix(prefix)
         index = await asyncio.to_thread(EntryIndex.parse, prefix.size, request.positions)
         await asyncio.to_thread(require_stated, index, prefix.root, request.statements, node.roster, node.config.id)
         self._reader.index = index
-        return pb.SkipResponse()
+        return pb.TakeIndexResponse()
 
     def _require_prefix(self, prefix: pb.TreePrefix) -> None:
         # The index of a fork could lack a change that this custodian's history has.
