@@ -62,6 +62,7 @@ HEALTHY = {series: values for series, values, _, _ in CASES}
 HEALTHY |= {CO + 'jobs{state="running"}': ONE, CU + 'refusals_total{reason="POLICY"}': RISES}
 HEALTHY |= {CO + 'calendar_due{kind="rotation"}': ONE, CO + 'prospects{kind="grant",state="ended"}': ONE}
 HEALTHY |= {CO + 'release_failures_total{recipient="owner"}': RISES, CO + 'state{state="degraded"}': ONE}
+HEALTHY |= {CO + 'prospects{kind="data",state="needs_owner"}': ONE}
 HEALTHY |= {CU + 'drill_refusals_total{reason="SIGNATURE"}': RISES}
 # One value every five minutes. Each of these faults ends after a day, with the next daily backup, or stays.
 BACKUP_CASES = [

@@ -24,7 +24,7 @@ from keyquorum_core.policy.lists import LIST_KINDS
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.times import LAST_SECOND
-from keyquorum_custodian.dry_runs.expiries import waiting_roster_expiries
+from keyquorum_custodian.dry_runs.expiries import has_had_workers, waiting_roster_expiries
 from keyquorum_custodian.dry_runs.stored_subjects import StoredService, StoredSubject
 from keyquorum_custodian.dry_runs.workers import Wanted, WorkerCandidate, WorkerCandidates
 from keyquorum_custodian.node import CustodianNode
@@ -50,6 +50,7 @@ class DryRunVerdict(NamedTuple):
     intended: bool = False
     until: int = 0
     end: str = ""
+    needs_owner: bool = False
 
 
 def refused(error: KeyquorumError, *, intended: bool = False) -> DryRunVerdict:
@@ -58,6 +59,22 @@ def refused(error: KeyquorumError, *, intended: bool = False) -> DryRunVerdict:
 
 class _UsedUpError(RefusedError):
     """A grant has had all its runs."""
+
+
+class _UncountedError(RefusedError):
+    """A grant's runs were in a lost part of the ledger."""
+
+
+class _InputError(RefusedError):
+    """A service's data set or grant is gone. The coordinator's own checks find those that the cluster has lost."""
+
+
+class _NoWorkersError(RefusedError):
+    """A subject needs a worker in a cluster that has never had one."""
+
+    def __init__(self) -> None:
+        step = "Its owner revokes it, or operators add `workers` and `evidence` to cluster.yaml."
+        super().__init__(Reason.NOT_FOUND, "it needs a worker, and the cluster has none", next_step=step)
 
 
 class Judge:
@@ -73,6 +90,7 @@ class Judge:
         self._policies = [(Foresight(engine.policies), situation) for engine, situation in self._engines]
         self.reads_clock = any(each.reads_clock for each, _ in self._policies)
         self._timed = any(each.changes_with_time for each, _ in self._policies)
+        self._has_workers = has_had_workers(node)
         self._joined = frozenset(node.owners.requests())
         self._documents = {
             each.kind: (each.expires_at, f"the {each.kind.replace('-', ' ')} document expires")
@@ -87,6 +105,8 @@ class Judge:
 
     @cached_property
     def _workers(self) -> WorkerCandidates:
+        if not self._has_workers:
+            raise _NoWorkersError
         return WorkerCandidates(self._node)
 
     def _now(self) -> int:
@@ -101,14 +121,20 @@ class Judge:
 
     def any_key(self) -> DryRunVerdict:
         """Whether there is a worker for a new job. The classifications say whether the policy permits one."""
+        if not self._has_workers:
+            return self._verdict(lambda: _NEVER)
         return self._verdict(lambda: self._for_worker(Wanted(self._workers.role_of_jobs), None, (), None))
 
     def classification(self, name: str) -> DryRunVerdict:
-        """Whether some owner and some worker could get the key of a job with this classification."""
+        """Whether some owner and some worker could get the key of a job with this classification.
+
+        A cluster that has never had a worker is judged by what its owners can do."""
         job, known = JobFacts("", "", name), frozenset[str]() if name == ANY else frozenset({"classification"})
 
         def check() -> _End:
             end = self._until(partial(self._to_owner, job, known))
+            if not self._has_workers:
+                return end
             return min(end, self._for_worker(Wanted(self._workers.role_of_jobs), job, (), known))
 
         return self._verdict(check)
@@ -120,19 +146,21 @@ class Judge:
         else:
             ((header, grant),) = stored.data.sets
             check = partial(self._grant, stored, header, grant) if grant else partial(self._data, stored, header)
-        found = self._verdict(check)
+        found = self._verdict(check, is_stored=True)
         # The coordinator could show a running service with a grant that has ended. The manifest names no grant.
         if found.intended and stored.service is not None:
-            found = found._replace(intended=self._verdict(partial(self._manifest, stored.service)).intended)
+            is_ended = self._verdict(partial(self._manifest, stored.service)).intended
+            found = found._replace(intended=is_ended, needs_owner=not is_ended)
         return found._replace(intended=True) if found.reason and 0 < stored.not_after <= self._now() else found
 
-    def _verdict(self, check: Callable[[], _End]) -> DryRunVerdict:
+    def _verdict(self, check: Callable[[], _End], *, is_stored: bool = False) -> DryRunVerdict:
         try:
             until, end = min(self._end, check())
         except KeyquorumError as error:
             if error.reason is Reason.STORAGE:  # that says nothing about the subject
                 raise
             found = refused(error, intended=_is_intended(error))
+            found = found._replace(needs_owner=is_stored and _needs_owner(error))
             # Equal causes at several custodians must have equal words.
             return found._replace(message=found.message.replace(f"custodian {self._node.config.id}", "this custodian"))
         return DryRunVerdict(until=until, end=end)
@@ -188,9 +216,14 @@ class Judge:
         gate, signed = self._node.gate.dry_run(), service.manifest
         self._manifest(service)
         if stored.refusal is not None:
+            if stored.refusal.reason in (Reason.NOT_FOUND, Reason.GRANT):
+                raise _InputError(stored.refusal.reason, stored.refusal.message, next_step=stored.refusal.next_step)
             raise stored.refusal.with_traceback(None)
-        gate.require_data(stored.data, signed.owner_identity)
         grants = [grant for _, grant in stored.data.sets if grant is not None]
+        if expired := next((grant for grant in grants if grant.not_after <= self._now()), None):
+            step = "The data's owner grants it again, or the service's owner revokes the service."
+            raise _InputError(Reason.EXPIRED, f"grant {expired.id} has expired", next_step=step)
+        gate.require_data(stored.data, signed.owner_identity)
         for grant in grants:
             self._require_runs(grant)
         images = [signed.options.worker_images, *(each.images for each in grants)]
@@ -209,7 +242,7 @@ class Judge:
                 self._node.reader.runs.require_left(grant, "", "")
         except RefusedError as error:
             if not self._node.reader.runs.can_count(grant):  # no one has meant to end it, so the status shows a fault
-                raise
+                raise _UncountedError(error.reason, error.message, next_step=error.next_step) from None
             raise _UsedUpError(error.reason, error.message, next_step=error.next_step) from None
 
     def _of_members(self, owners: Iterable[str]) -> _End:
@@ -270,6 +303,17 @@ class Judge:
             return _NEVER
         at = now + bisect_left(range(now, self._end[0]), True, key=refuses)
         return at, "the policy's condition on the time or on an inspection's age no longer holds"
+
+
+def _needs_owner(error: KeyquorumError) -> bool:
+    """Whether owners have caused this refusal, and not operators, custodians or a loss of history."""
+    if isinstance(error, _NoWorkersError | _InputError):
+        return True
+    if isinstance(error, _UncountedError | _UsedUpError):
+        return False
+    if error.reason is Reason.REVOKED:
+        return error.details.get("target") == "transfer"
+    return error.reason is Reason.GRANT
 
 
 def _is_intended(error: KeyquorumError) -> bool:

@@ -64,8 +64,16 @@ def obstacle(node: CustodianNode) -> str:
     return ""
 
 
+def has_had_workers(node: CustodianNode) -> bool:
+    """False in a cluster that serves only owners: no inventory was ever accepted here, and the ledger has none."""
+    versions = node.bulletins.known(INVENTORY)
+    return bool(versions.version or versions.expected or versions.committed_digest)
+
+
 def obstacle_for_workers(node: CustodianNode) -> str:
-    """Why it accepts no evidence. Empty if it could."""
+    """Why it accepts no evidence. Empty if it could, or if the cluster has no workers."""
+    if not has_had_workers(node):
+        return ""
     try:
         node.bulletins.get(REFERENCE_VALUES)
         node.bulletins.get(INVENTORY)

@@ -16,7 +16,7 @@ from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_custodian.dry_runs.evaluation import DryRunVerdict, Judge, refused
-from keyquorum_custodian.dry_runs.expiries import ends, waiting_roster_expiries
+from keyquorum_custodian.dry_runs.expiries import ends, has_had_workers, waiting_roster_expiries
 from keyquorum_custodian.dry_runs.stored_subjects import StoredSubject
 from keyquorum_custodian.node import CustodianNode
 from keyquorum_protos.v1 import outlook_pb2 as pb
@@ -183,6 +183,7 @@ class VerdictCache:
         return (
             tuple(problems),
             node.bulletins.versions(),
+            has_had_workers(node),
             tuple((each.what, each.at) for each in waiting_roster_expiries(node)),
             tuple(owners),
             node.quarantine.subjects,

@@ -347,6 +347,8 @@ class ClusterStatusResponse(_message.Message):
     DELEGATION_ENDS_FIELD_NUMBER: _builtins.int
     BACKUP_AT_FIELD_NUMBER: _builtins.int
     QUOTAS_FIELD_NUMBER: _builtins.int
+    JOBS_WITHOUT_WORKER_FIELD_NUMBER: _builtins.int
+    UNFINISHED_DATA_FIELD_NUMBER: _builtins.int
     roster: _builtins.bytes
     """DSSE envelope of the roster. Callers compare it with the one that they have pinned."""
     version: _builtins.str
@@ -364,6 +366,8 @@ class ClusterStatusResponse(_message.Message):
     """Why its policy admits no job and no key request. Empty if it could."""
     backup_at: _builtins.int
     """When the coordinator's last backup was made, in Unix seconds. 0 for never."""
+    jobs_without_worker: _builtins.int
+    """The ready jobs that no connected worker can run. An owner is told only of its own."""
     @_builtins.property
     def custodians(self) -> _containers.RepeatedCompositeFieldContainer[Global___CustodianStatus]: ...
     @_builtins.property
@@ -428,6 +432,10 @@ class ClusterStatusResponse(_message.Message):
     def quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___QuotaUse]:
         """The owners that have used at least half of their quota. An owner gets only its own."""
 
+    @_builtins.property
+    def unfinished_data(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The stored data sets whose push or removal was interrupted, named as in `unusable_data`."""
+
     def __init__(
         self,
         *,
@@ -456,10 +464,12 @@ class ClusterStatusResponse(_message.Message):
         delegation_ends: _abc.Iterable[_custodian_pb2.End] | None = ...,
         backup_at: _builtins.int | None = ...,
         quotas: _abc.Iterable[Global___QuotaUse] | None = ...,
+        jobs_without_worker: _builtins.int = ...,
+        unfinished_data: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ledger", b"ledger"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "crashing_tasks", b"crashing_tasks", "custodians", b"custodians", "delegation_ends", b"delegation_ends", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "quotas", b"quotas", "refuses_classifications", b"refuses_classifications", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "store_unreadable", b"store_unreadable", "unconfirmed_jobs", b"unconfirmed_jobs", "unusable_data", b"unusable_data", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers", "workers_obstacle", b"workers_obstacle"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "crashing_tasks", b"crashing_tasks", "custodians", b"custodians", "delegation_ends", b"delegation_ends", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "jobs_without_worker", b"jobs_without_worker", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "quotas", b"quotas", "refuses_classifications", b"refuses_classifications", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "store_unreadable", b"store_unreadable", "unconfirmed_jobs", b"unconfirmed_jobs", "unfinished_data", b"unfinished_data", "unusable_data", b"unusable_data", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers", "workers_obstacle", b"workers_obstacle"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_at: _TypeAlias = _typing.Literal["backup_at"]  # noqa: Y015
     _WhichOneofArgType__backup_at: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at"]  # noqa: Y015

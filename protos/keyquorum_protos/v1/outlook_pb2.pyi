@@ -128,6 +128,7 @@ class Verdict(_message.Message):
     INTENDED_FIELD_NUMBER: _builtins.int
     UNTIL_FIELD_NUMBER: _builtins.int
     END_FIELD_NUMBER: _builtins.int
+    NEEDS_OWNER_FIELD_NUMBER: _builtins.int
     reason: _builtins.str
     """The reason code of the refusal. Empty if the custodian would release."""
     message: _builtins.str
@@ -137,6 +138,8 @@ class Verdict(_message.Message):
     until: _builtins.int
     """From this Unix second on, the custodian would refuse, and why. The subject's own end is left out."""
     end: _builtins.str
+    needs_owner: _builtins.bool
+    """The refusal follows from what owners have done or left unfinished, and is no fault of the cluster."""
     def __init__(
         self,
         *,
@@ -146,10 +149,11 @@ class Verdict(_message.Message):
         intended: _builtins.bool = ...,
         until: _builtins.int = ...,
         end: _builtins.str = ...,
+        needs_owner: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "intended", b"intended", "message", b"message", "next_step", b"next_step", "reason", b"reason", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "intended", b"intended", "message", b"message", "needs_owner", b"needs_owner", "next_step", b"next_step", "reason", b"reason", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -48,7 +48,7 @@ class Layer(IntEnum):
 class Finding:
     """A problem that needs attention.
 
-    ``critical`` means that a decryption, a pull or a job would fail. ``about`` names the affected key, custodian or
+    ``critical`` means that a decryption, a pull or a job would fail through a fault of the cluster. ``about`` names the affected key, custodian or
     other part of the cluster.
     """
 
@@ -204,23 +204,33 @@ def workers_findings(obstacle: str) -> Iterator[Finding]:
         yield Finding(True, "workers", f"none can run jobs. {obstacle[:768]}", summary=summary, layer=Layer.WORKERS)
 
 
+def waiting_job_findings(count: int) -> Iterator[Finding]:
+    """A warning for the ready jobs that no connected worker can run. A cluster may start its workers on demand."""
+    if count:
+        jobs = f"{count:,} {'is' if count == 1 else 'are'} waiting for a worker"
+        text = f"{jobs}, because no connected one can run them. `keyquorum job list` shows the owner why"
+        yield Finding(False, "jobs", text, layer=Layer.WORKERS)
+
+
 def quota_findings(uses: Sequence[pb.QuotaUse]) -> Iterator[Finding]:
-    """The owners that have used half of their quota, as the coordinator reports it."""
+    """The owners that have used half of their quota, as the coordinator reports it. The others go on working."""
     for use in uses[:_NAMED_QUOTAS]:
         is_used_up = use.used >= use.limit
         yield Finding(
-            is_used_up,
+            False,
             f"quota of {use.owner[:64]}",
             f"{use.used:,} of {use.limit:,} releases in the last hour{', so it gets no keys' if is_used_up else ''}."
             " Applications can set `reuse`, or the custodians' admins raise releases_per_owner_per_hour",
-            summary=f"{use.owner[:64]} has used up its quota of releases",
             layer=Layer.POLICY,
         )
 
 
 def readiness_findings(prospects: Sequence[Prospect], now: int) -> Iterator[Finding]:
     """What does not work, what survives fewer losses than its key, and what stops soon. Equal causes are joined."""
-    yield from _stopped([prospect for prospect in prospects if not _is_used_up(prospect, now)])
+    yield from _stopped([use for use in prospects if not (use.needs_owner or _is_used_up(use, now))])
+    of_owners = [prospect for prospect in prospects if prospect.needs_owner]
+    for (cause, step), alike in _groups(of_owners, lambda use: (use.cause, use.next_step)):
+        yield Finding(False, _names(alike), f"needs its owner: {cause}. {step}".strip(), layer=Layer.USES)
     of_key = {key.key_id: key.losses for key in prospects if key.kind == "key"}
     working = [prospect for prospect in prospects if prospect.works]
     weak = [use for use in working if use.kind in _STORED and use.losses < of_key.get(use.key_id, 0)]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -27,17 +27,25 @@ def data_tag(digest: str) -> str:
 @dataclass(frozen=True, slots=True)
 class StorageFaults:
     """``problems`` has the reason for each part that does not work, and ``unusable_data`` the reason for each stored
-    data set that cannot be pulled, by its :func:`data_tag`."""
+    data set that cannot be pulled, by its :func:`data_tag`. ``unfinished_data`` has the tags of those whose push or
+    removal was interrupted."""
 
     problems: Mapping[str, str] = field(default_factory=dict)
     is_store_unreadable: bool = False
     unusable_data: Mapping[str, str] = field(default_factory=dict)
+    unfinished_data: Collection[str] = frozenset()
 
     @staticmethod
     def read(message: pb.ClusterStatusResponse) -> StorageFaults:
         problems = {part[:32]: why[:768] for part, why in islice(message.storage_problems.items(), _MAX_PROBLEMS)}
         unusable = {tag: why[:300] for tag, why in islice(message.unusable_data.items(), MAX_UNUSABLE)}
-        return StorageFaults(problems, message.store_unreadable, unusable)
+        return StorageFaults(
+            problems, message.store_unreadable, unusable, frozenset(message.unfinished_data[:MAX_UNUSABLE])
+        )
+
+    def has_unfinished(self, data: Sequence[str]) -> bool:
+        """Whether the owner of one of these data sets, which are named by their digests, has left it unfinished."""
+        return bool(self.unfinished_data) and any(data_tag(digest) in self.unfinished_data for digest in data)
 
     def obstacle(self, *, runs_job: bool, data: Sequence[str]) -> str:
         """Why an operation would fail, or an empty string. ``data`` has the digests of the data sets that it opens.

@@ -36,6 +36,8 @@ _OF_A_CLASSIFICATION: Final = pb.Subject(kind="classification").SerializeToStrin
 _UNDECIDED: Final = "too few custodians or witnesses have cosigned the ledger"
 _LACKS_EPOCH: Final = (f"{Reason.UNKNOWN_KEY}:", f"{Reason.EPOCH}:")
 _MAX_CONFIRMED: Final = 256
+_UNFINISHED: Final = "the ledger does not list the data set under its name, because a push or removal was interrupted"
+_FINISH: Final = "Its owner runs `keyquorum data push` again, with the file or the digest, or `keyquorum data remove`."
 _BRING_BACK: Final = "Bring the missing custodians or witnesses back."
 
 
@@ -82,6 +84,9 @@ class Prospect:
     unconfirmed_by: tuple[str, ...] = ()
     """For the state ``ended``, the custodians that do not confirm it. The revocation may then exist only in a fork of
     the ledger."""
+    needs_owner: bool = False
+    """Whether it fails only because of what owners have done or left unfinished, such as a used-up quota or an
+    interrupted push. The cluster is not failing then."""
 
     @property
     def works(self) -> bool:
@@ -140,6 +145,7 @@ class CustodianVerdict(NamedTuple):
     intended: bool = False
     until: int = 0
     end: str = ""
+    needs_owner: bool = False
 
     @staticmethod
     def of_absent(why: str) -> CustodianVerdict:
@@ -197,7 +203,8 @@ class ReleaseDryRun:
 
 def _verdict(said: pb.Verdict) -> CustodianVerdict:
     refusal = f"{said.reason[:40]}: {said.message[:300]}" if said.reason else ""
-    return CustodianVerdict(refusal, said.next_step[:300], said.intended, min(said.until, LAST_SECOND), said.end[:200])
+    until, needs_owner = min(said.until, LAST_SECOND), said.needs_owner or said.reason == Reason.QUOTA
+    return CustodianVerdict(refusal, said.next_step[:300], said.intended, until, said.end[:200], needs_owner)
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,6 +272,7 @@ class _Result(NamedTuple):
     stops_at: int
     stops_because: str
     unconfirmed_by: tuple[str, ...] = ()
+    needs_owner: bool = False
 
 
 class DryRuns:
@@ -363,10 +371,14 @@ class DryRuns:
                 if result.state == "works" and not needs.stated:
                     result = combine(*about, _UNSTATED, verdicts)._replace(state="unknown")
             runs_job = kind in ("key", "classification") or (kind == "grant" and not needs.decrypts)
-            if result.state in ("works", "unknown") and (
+            if (result.needs_owner or result.state in ("works", "unknown")) and (
                 obstacle := given.storage.obstacle(runs_job=runs_job, data=needs.data)
             ):
                 result = _Result("fails", -1, -1, result.serving, result.refusals, obstacle, "", 0, "")
+            elif result.state == "works" and given.storage.has_unfinished(needs.data):
+                result = _Result(
+                    "fails", -1, -1, result.serving, result.refusals, _UNFINISHED, _FINISH, 0, "", (), True
+                )
             if (not_after := min(subject.not_after, LAST_SECOND)) and not_after <= result.stops_at:
                 result = result._replace(stops_at=not_after, stops_because=f"the {kind} expires")
             labels = needs.classification, needs.export_control, needs.regions, needs.images, needs.data
@@ -546,14 +558,17 @@ class _Combination:
         if state == "fails" and not refusals:
             cause = "too few custodians of its data's epoch are left in the roster"
             next_step = "See docs/concepts/data-loss.md."
-        if obstacle.refusal and state in ("works", "unknown"):
-            state, cause, next_step = "fails", obstacle.refusal, obstacle.next_step
+        # One custodian's word about the owner must not hide that too few others would release.
+        willing = [name for name, each in said.items() if not each.refusal or each.needs_owner or each == _PENDING]
+        needs_owner = state == "fails" and kind not in ("key", "classification") and _meets(rules, willing)
+        if obstacle.refusal and (needs_owner or state in ("works", "unknown")):
+            state, cause, next_step, needs_owner = "fails", obstacle.refusal, obstacle.next_step, False
         # The coordinator could show a revocation to this quorum only in a fork.
         others = tuple(name for name, each in said.items() if not each.intended) if state == "ended" else ()
         if others:
             next_step = f"Not confirmed by {', '.join(others)}, so repeat a revocation that has failed. {next_step}"
         if state != "works":
-            return _Result(state, -1, -1, serving, refusals, cause, next_step, 0, "", others)
+            return _Result(state, -1, -1, serving, refusals, cause, next_step, 0, "", others, needs_owner)
         survivals = [self._survival(each, serving) for each in rules]
         losses, places = min(x.losses for x in survivals), min(x.jurisdiction_losses for x in survivals)
         if counts_runs:

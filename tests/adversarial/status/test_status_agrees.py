@@ -245,7 +245,9 @@ def test_an_owner_over_its_quota_is_refused_until_the_hour_has_passed(world):
     for node in world.nodes.values():
         for _ in range(1000):
             node.gate.checks.own.quota.count("hospital", world.clock.now)
-    assert "QUOTA" in world.status()[data.subject.id].cause
+    status = world.status()
+    assert "QUOTA" in status[data.subject.id].cause
+    assert (status[data.subject.id].needs_owner, is_red(world, status)) == (True, False)
     world.wait(world.clock.now + 3600)
     assert world.status()[data.subject.id].works
 

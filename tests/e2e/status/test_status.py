@@ -162,10 +162,10 @@ def test_a_lost_custodian_gives_everything_a_last_day(site, capsys):
     eventually(lambda: all(each.losses == 1 for each in site.alice.status().prospects if each.works), "it returns", 90)
 
 
-def test_a_service_without_its_data_fails_the_status_until_it_is_revoked(site, capsys):
+def test_a_service_without_its_data_needs_its_owner_until_it_is_revoked(site, capsys):
     site.alice.data_remove("weights", force=True)
     status, text = command(site, capsys, "cluster", "status")
-    assert (status, text.startswith("failing: service ")) == (1, True), text
+    assert (status, "service alice/model: needs its owner" in text) == (0, True), text
     assert "one of its data sets is no longer in the store" in text
     assert site.hospital.status().healthy
     site.alice.service_revoke("model")

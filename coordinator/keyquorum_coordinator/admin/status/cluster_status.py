@@ -181,6 +181,7 @@ class StatusReporter:
             storage_problems=faults.problems,
             store_unreadable=faults.is_store_unreadable,
             unusable_data=faults.unusable_data,
+            unfinished_data=sorted(faults.unfinished_data),
             crashing_tasks=self._crashes.crashing(),
             ceremonies=[ceremony_message(each) for each in await self._ceremonies.records(running=True)],
             ledger=self._ledger(),

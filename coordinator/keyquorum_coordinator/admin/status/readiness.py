@@ -37,6 +37,7 @@ class Readiness:
         storage_faults: Callable[[], Awaitable[StorageFaults]],
         records: RecordWriter,
         workers_obstacle: Callable[[], str],
+        jobs_without_worker: Callable[[], Awaitable[int]],
         clock: Callable[[], float],
     ) -> None:
         self._reporter = reporter
@@ -47,6 +48,7 @@ class Readiness:
         self._storage_faults = storage_faults
         self._records = records
         self._workers_obstacle = workers_obstacle
+        self._jobs_without_worker = jobs_without_worker
         self._clock = clock
         self._look = SharedComputation(self._ask)
         self._from_last_look: list[Finding] = []
@@ -85,6 +87,7 @@ class Readiness:
             faults = await self._storage_faults()
             outlook = await self._reporter.outlook(self._asker, faults)
             awaiting_renewal = await self._reporter.awaiting_renewal()
+            waiting_jobs = await self._jobs_without_worker()
         except KeyquorumError as error:
             text = f"it cannot ask the custodians what they would release: {error.message}"
             self._from_last_look = [Finding(True, "coordinator", text, layer=Layer.COORDINATOR)]
@@ -98,6 +101,7 @@ class Readiness:
             *(findings.previous_rule_finding(key_id, until) for key_id, until in awaiting_renewal.items()),
             *_weakened_keys(outlook.prospects, self._reporter.absent()),
             *findings.readiness_findings(outlook.prospects, int(self._clock())),
+            *findings.waiting_job_findings(waiting_jobs),
         ]
         return outlook.prospects, outlook.calendar
 

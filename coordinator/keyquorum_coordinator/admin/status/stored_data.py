@@ -2,6 +2,9 @@
 
 A pull needs the data set's blocks in the store, and its name in the ledger. A large store cannot be checked for each
 status, so each look takes the next few data sets in turn. A wrong or empty bucket thus shows at once.
+
+A data set without its name is no loss of the cluster, unless it is from before a loss of the ledger's history: its
+owner's push or removal was interrupted.
 """
 
 from __future__ import annotations
@@ -35,10 +38,11 @@ _MAX_LISTED_BLOCKS: Final = 1000
 _NO_BLOCKS: Final = (
     "the object store lacks blocks of the data set, so the store must be restored, or the owner must push it again"
 )
-_NO_NAME: Final = (
+_LOST_NAME: Final = (
     "the ledger does not list the data set under its name, so its owner must run `keyquorum data push DIGEST` or remove"
     " it"
 )
+_UNFINISHED: Final = "unfinished"
 
 
 class StoredData:
@@ -57,8 +61,13 @@ class StoredData:
 
     @property
     def unusable(self) -> dict[str, str]:
-        """The reason for each data set that cannot be pulled, by its tag."""
-        return {data_tag(digest): why for digest, why in self._unusable.items()}
+        """The reason for each data set that the cluster has damaged, by its tag."""
+        return {data_tag(digest): why for digest, why in self._unusable.items() if why != _UNFINISHED}
+
+    @property
+    def unfinished(self) -> frozenset[str]:
+        """The tags of the data sets whose push or removal was interrupted."""
+        return frozenset(data_tag(digest) for digest, why in self._unusable.items() if why == _UNFINISHED)
 
     async def look(self) -> None:
         """Check the next data sets, and some of those that were unusable. Raises ``STORAGE``.
@@ -77,7 +86,8 @@ class StoredData:
         has_changed = False
         for digest, why in zip(digests, reasons, strict=True):
             was_unusable = self._unusable.pop(digest, None) is not None
-            if why and len(self._unusable) < MAX_UNUSABLE:
+            # One owner's unfinished data sets must leave room for real losses.
+            if why and len(self._unusable) < (MAX_UNUSABLE // 2 if why == _UNFINISHED else MAX_UNUSABLE):
                 self._unusable[digest] = why
             has_changed |= was_unusable != (digest in self._unusable)
         return has_changed
@@ -86,24 +96,33 @@ class StoredData:
         stored = await self._database.read(partial(self._stored, digest))
         if stored is None:
             return ""
-        header, has_name = stored
+        header, has_name, created_at = stored
         about = header.description
         blocks = Blocks(self._objects, BlockLayout(digest, about.body_size, about.block_hash))
-        if has_name and not await self._has_usable_name(header):
-            why = _NO_NAME
-        elif not await _has_blocks(blocks, bytes.fromhex(about.body_sha256)):
+        if not await _has_blocks(blocks, bytes.fromhex(about.body_sha256)):
             why = _NO_BLOCKS
+        elif has_name and not await self._has_usable_name(header):
+            why = _LOST_NAME if await self._may_be_lost(about.owner, created_at) else _UNFINISHED
         else:
             return ""
         latest = await self._database.read(partial(self._stored, digest))
         is_unchanged = latest is not None and (latest[0].encoded, latest[1]) == (header.encoded, has_name)
         return why if is_unchanged else ""  # its owner has just removed or replaced it
 
-    def _stored(self, digest: str, session: Session) -> tuple[DataSetHeader, bool] | None:
-        """The data set, and whether it still has its name. None if it is not stored any more."""
-        query = select(DataSetRow.header, DataSetRow.name).filter_by(digest=digest, complete=True)
+    def _stored(self, digest: str, session: Session) -> tuple[DataSetHeader, bool, int] | None:
+        """The data set, whether it still has its name, and when its push began. None if it is not stored any more."""
+        query = select(DataSetRow.header, DataSetRow.name, DataSetRow.created_at).filter_by(
+            digest=digest, complete=True
+        )
         row = session.execute(query).first()
-        return None if row is None else (DataSetHeader.open(row.header), row.name != digest)
+        return None if row is None else (DataSetHeader.open(row.header), row.name != digest, row.created_at)
+
+    async def _may_be_lost(self, owner: str, created_at: int) -> bool:
+        """Whether the name of a data set from this unix time could have been in a lost part of the ledger."""
+        try:
+            return created_at <= (await self._name_holders.holder_of(owner)).lost_before
+        except UnavailableError:  # the status names the missing quorum as the cause
+            return False
 
     async def _has_usable_name(self, header: DataSetHeader) -> bool:
         """Clients do without the name's entry in a cluster from release 0.2, which entered no names. After a restore

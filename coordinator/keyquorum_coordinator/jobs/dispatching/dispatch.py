@@ -367,6 +367,16 @@ class Dispatcher:
                 await asyncio.sleep(0)  # releases go on meanwhile
         return out
 
+    async def without_worker(self, owner: str | None = None) -> int:
+        """How many ready jobs, of this owner or of all, no connected worker can run."""
+        ready = [job for job in await self._queue.everything() if owner in (None, job.owner)]
+        outlook, count = _WaitReasons(self.workers.live() if ready else (), self._held_up, self._clock()), 0
+        for number, job in enumerate(ready, 1):
+            count += outlook.of(job.job_id, job.needs).kind not in (Wait.FREE_WORKER, Wait.CUSTODIANS, Wait.START_TIME)
+            if number % 256 == 0:
+                await asyncio.sleep(0)
+        return count
+
 
 def _is_free(worker: WorkerRecord, now: float) -> bool:
     return worker.asking and not (worker.draining or worker.paused(now))

@@ -42,7 +42,7 @@ def status(
 
     The custodians check each key, classification, stored data set, grant and service in a dry run, which releases no
     keys, and sign their answers. Unverified facts are marked with *. The exit status is 1 if a decryption, a pull or a
-    job would fail.
+    job would fail through a fault of the cluster.
     """
     if watch and not as_json and not sys.stdout.isatty():
         raise typer.BadParameter("--watch needs a terminal; use --watch --json to write to a file or pipe")

@@ -184,9 +184,10 @@ def _merged(status: ClusterStatus) -> Iterator[Finding]:
 def _prospects(kind: str, prospects: Sequence[Prospect], now: int) -> Sequence[Text]:
     """One row for all of a kind. The findings name those that need attention."""
     working = [each for each in prospects if each.works]
-    failing = any(each.state in ("fails", "unknown") for each in prospects)
+    failing = any(each.state in ("fails", "unknown") and not each.needs_owner for each in prospects)
     star = "" if all(each.verified for each in prospects) else "*"
-    count = Text(f"{len(working)} of {len(prospects)}{star}", style="bold red" if failing else "green")
+    style = "yellow" if any(each.needs_owner for each in prospects) else "green"
+    count = Text(f"{len(working)} of {len(prospects)}{star}", style="bold red" if failing else style)
     if not working:
         return Text(_PLURALS[kind]), count, Text("-"), Text("-")
     losses, first = min(each.losses for each in working), min(working, key=lambda each: each.stops_at)
