@@ -1,6 +1,7 @@
 """Limits how many calls run at the same time, so that one kind of caller cannot lock out the others.
 
 Each role has its own limit. Callers that wait for a job are counted separately, because they cost almost nothing.
+An owner with few calls gets a place from a reserve, so that other owners cannot lock it out.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ from keyquorum_core.errors import RETRY_AFTER, Reason, UnavailableError
 from keyquorum_runtime.rpc.guard import peer_of
 
 _KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
+_FEW = 16
+"""An owner has few calls while it has less than the limit divided by this. The reserve is as large as the limit."""
 
 
 class CallLimits(grpc.aio.ServerInterceptor):
@@ -31,6 +34,7 @@ class CallLimits(grpc.aio.ServerInterceptor):
         self._each = each
         self._separate = separate
         self._running: Counter[str] = Counter()
+        self._of_caller: Counter[tuple[str, str]] = Counter()
 
     async def intercept_service(
         self,
@@ -64,9 +68,12 @@ class CallLimits(grpc.aio.ServerInterceptor):
         """Raises :class:`UnavailableError` (``QUOTA``) if there is no place for another call, and the errors of
         ``require``."""
         self._require(method)
-        kind = method if method in self._separate else peer_of(context).role
+        peer = peer_of(context)
+        kind = method if method in self._separate else peer.role
+        caller = kind, peer.name
         most = self._separate.get(method, self._each)
-        if self._running[kind] >= most:
+        has_few = peer.role == "owner" and self._of_caller[caller] < most // _FEW
+        if self._running[kind] >= (2 * most if has_few else most):
             raise UnavailableError(
                 Reason.QUOTA,
                 "the coordinator has too many calls of this kind at the same time",
@@ -75,7 +82,11 @@ class CallLimits(grpc.aio.ServerInterceptor):
                 details={"kind": kind, RETRY_AFTER: "2"},
             )
         self._running[kind] += 1
+        self._of_caller[caller] += 1
         try:
             yield
         finally:
             self._running[kind] -= 1
+            self._of_caller[caller] -= 1
+            if not self._of_caller[caller]:
+                del self._of_caller[caller]

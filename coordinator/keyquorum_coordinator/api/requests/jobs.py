@@ -41,6 +41,7 @@ from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.ranks import Ranks
 from keyquorum_coordinator.jobs.releasing.denials import Denials
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, ReleaseRecord, ReleaseRunner, load_release
+from keyquorum_coordinator.jobs.releasing.turns import ReleaseTurns
 from keyquorum_coordinator.jobs.retention import Retention
 from keyquorum_coordinator.jobs.stored import idempotency
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
@@ -137,6 +138,7 @@ class JobRequests:
         self.roster_envelope = roster_envelope
         self.stopping = asyncio.Event()
         self.dispatcher = Dispatcher(jobs, fanout.quorum, self.stopping, clock=clock)
+        self.turns = ReleaseTurns()
         self.ranks = Ranks(jobs, releases, clock)
         self.access = ArtifactAccess(jobs, max_artifact_mib)
         self.clock = clock
@@ -148,10 +150,15 @@ class JobRequests:
         await add_entry()
         return job
 
-    async def submit_and_open(
+    def submit_and_open(
         self, peer: AuthenticatedPeer, given: Submission, key_request: bytes = b""
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """:meth:`submit`, then :meth:`open`. Their two leaves share one write of the ledger."""
+        return self.turns.in_turn(peer.name, self._submit_and_open(peer, given, key_request))
+
+    async def _submit_and_open(
+        self, peer: AuthenticatedPeer, given: Submission, key_request: bytes
+    ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         job, add_entry = await self._store_new(peer, given)
         async with aclosing(self._open(peer, require_owned(peer, job), key_request, add_entry)) as answers:
             async for each in answers:
@@ -207,12 +214,16 @@ class JobRequests:
             quorum = await self.releases.rule(manifest.key_id, manifest.epoch)
             await require_possible(self.fanout, quorum, envelope, headers)
 
-    async def derive(
+    def derive(
         self, peer: AuthenticatedPeer, request: bytes, header: bytes = b"", grant: bytes = b"", *, checked: bool = False
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """The key that a key request asks for, as :meth:`ReleaseRunner.of_key`. The ledger first gets the policy
         decision. ``checked``: the caller can check the key, so it needs only a quorum's answers."""
+        return self.turns.in_turn(peer.name, self._derive(peer, request, header, grant, checked=checked))
 
+    async def _derive(
+        self, peer: AuthenticatedPeer, request: bytes, header: bytes, grant: bytes, *, checked: bool
+    ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         def admit_standing(*arguments: Any) -> AdmittedRequest:
             found = admit_key_request(*arguments)
             self.revocations.check_asker_now(found.request.owner_identity.fingerprint, found.leaf)
@@ -309,10 +320,15 @@ class JobRequests:
                 out[job.job_id] = awaited
         return out
 
-    async def open(
+    def open(
         self, peer: AuthenticatedPeer, job_id: str, key_request: bytes = b""
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """The job's key for its owner, as :meth:`ReleaseRunner.to_owner`."""
+        return self.turns.in_turn(peer.name, self._open_owned(peer, job_id, key_request))
+
+    async def _open_owned(
+        self, peer: AuthenticatedPeer, job_id: str, key_request: bytes
+    ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         async with aclosing(self._open(peer, await self.owned(peer, job_id), key_request)) as answers:
             async for each in answers:
                 yield each

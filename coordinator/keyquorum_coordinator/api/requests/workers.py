@@ -32,6 +32,7 @@ from keyquorum_coordinator.jobs.stored.store import Also, all_of, load_job
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState
 from keyquorum_coordinator.sharing.held_results import note_held
 from keyquorum_coordinator.storage.plain_sql import within
+from keyquorum_core.cache import Cache
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.statements import ResultStatement
@@ -41,8 +42,7 @@ from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 
 _MAX_CLAIM_WAIT = 300
-_RELEASES_AT_ONCE = 48
-"""More wait for their turn. In a mass start, custodians would otherwise answer too late, and all would ask again."""
+_KNOWN_OWNERS = 32_768
 _DELIVERIES_AT_ONCE = 16
 """Further results wait here. In the database's queue, they would keep out the reports with which workers keep jobs."""
 
@@ -74,7 +74,8 @@ class WorkerRequests:
         self._revocations = requests.revocations
         self._dispatcher = requests.dispatcher
         self._ranks = requests.ranks
-        self._turns = asyncio.Semaphore(_RELEASES_AT_ONCE)
+        self._owners: Cache[str, str] = Cache(_KNOWN_OWNERS)
+        """By job id, so that a mass start waits for its turns without asking the database."""
         self._deliveries = asyncio.Semaphore(_DELIVERIES_AT_ONCE)
 
     async def claim(
@@ -97,6 +98,7 @@ class WorkerRequests:
                 f"job {job_id} is not ready" if job_id else "no job is ready",
                 next_step="Claim again later",
             )
+        self._owners[job.job_id] = job.owner
         return job
 
     async def _claim_named(
@@ -192,12 +194,10 @@ class WorkerRequests:
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """The job's key for the worker that holds it, as :meth:`Releases.to_worker`. ``checked`` is as for
         :meth:`JobRequests.derive`."""
-        async with aclosing(self._release(peer, job_id, evidence, presentation, checked=checked)) as answers:
-            # The turn ends with the first answer, so a worker that does not read cannot keep it.
-            async with self._turns:
-                first = await anext(answers, None)
-            if first is not None:
-                yield first
+        owner = self._owners.use(job_id) or (await self._jobs.held(job_id, peer.name)).owner
+        self._owners[job_id] = owner
+        release = self._release(peer, job_id, evidence, presentation, checked=checked)
+        async with aclosing(self._requests.turns.in_turn(owner, release, to_worker=True)) as answers:
             async for each in answers:
                 yield each
 
