@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import secrets
 import shutil
@@ -26,17 +27,18 @@ from obstore.exceptions import BaseError
 from obstore.store import AzureStore, GCSStore, LocalStore, ObjectStore, S3Store, from_url
 
 from keyquorum_coordinator.storage.errors import cause_of
+from keyquorum_coordinator.storage.retries import THROTTLED, StoreRetries, StoreThrottledError, retry_after
+from keyquorum_coordinator.storage.versions.bucket import exchange
 from keyquorum_coordinator.storage.versions.cleanup import Cleanup
 from keyquorum_core.cache import Cache
-from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.errors import RETRY_AFTER, Reason, UnavailableError
 from keyquorum_runtime.disk.atomic import publish, sync_file, write_staged
 from keyquorum_runtime.disk.files import local_folder
 
-_RETRIES: Final = 3
-_RETRY_SECONDS: Final = 20
-"""When to stop repeating a request. Callers repeat the whole transfer, for much longer."""
 URL_SECONDS: Final = 15 * 60
 _NOTHING: Final = "health/empty"
+_PAUSE_PROBE: Final = "health/retry-after"
+_CHECKSUM: Final = "AWS_CHECKSUM_ALGORITHM"
 _THREADS: Final = ThreadPoolExecutor(16, thread_name_prefix="artifact-store")
 
 
@@ -66,42 +68,65 @@ class Objects:
         self.folder = folder
         self.versions = Cleanup(store) if isinstance(store, S3Store | GCSStore | AzureStore) else None
         """Deletes what a bucket with versioning would keep. None if the store is no bucket."""
+        self._retries = StoreRetries(self._asked_pause)
         self._making = threading.Lock()
         self._synced: Cache[Path, bool] = Cache(1024)
         """The folders whose names are known to be on the disk."""
         self._sign: Callable[[str, bool], str] = lambda path, write: ""
         self.end_urls: Callable[[str], None] = lambda prefix: None
         """Ends the URLs that write below a prefix, if they come from :meth:`sign_with`."""
+        self.before_change: Callable[[], None] = lambda: None
+        """Called before each write and deletion, which it can refuse by raising an error."""
+
+    def _request[T](self, request: Callable[[], T], *, write: bool = False) -> T:
+        return request() if self.folder is not None else self._retries.run(request, write=write)
+
+    def _asked_pause(self, write: bool) -> float:
+        """The seconds that a throttling store asks for. 0 if it does not say, or if no URL can be signed."""
+        url = self.signed_url(_PAUSE_PROBE, write=write)
+        headers = {"x-ms-blob-type": "BlockBlob"} if write and isinstance(self._store, AzureStore) else {}
+        try:
+            answer = exchange("PUT" if write else "GET", url, b"" if write else None, headers) if url else None
+        except OSError:
+            return 0.0
+        return retry_after(answer.headers) if answer is not None and answer.status in THROTTLED else 0.0
+
+    def _size(self, path: str) -> int:
+        return self._request(lambda: obstore.head(self._store, path))["size"]
 
     def put(self, path: str, data: bytes) -> None:
         self.put_durable(path, data)
 
     def get(self, path: str, offset: int, size: int) -> bytes:
         try:
-            return bytes(obstore.get_range(self._store, path, start=offset, length=size))
+            return bytes(self._request(lambda: obstore.get_range(self._store, path, start=offset, length=size)))
         except FileNotFoundError:
             self._require_bucket()
             raise
         except BaseError:
             with contextlib.suppress(BaseError, OSError):
-                if obstore.head(self._store, path)["size"] <= offset:  # stores refuse a range after the end
+                if self._size(path) <= offset:  # stores refuse a range after the end
                     return b""
             raise
 
     def read(self, path: str, max_bytes: int) -> bytes | None:
         """The whole object, or None if it is missing. Raises :class:`OSError` if it is larger than ``max_bytes``."""
-        try:
+
+        def fetch() -> bytes:
             found = obstore.get(self._store, path)
+            if found.meta["size"] > max_bytes:
+                raise OSError(f"object {path} has {found.meta['size']} bytes, over {max_bytes}")
+            return bytes(found.bytes())
+
+        try:
+            return self._request(fetch)
         except FileNotFoundError:
             self._require_bucket()
             return None
-        if found.meta["size"] > max_bytes:
-            raise OSError(f"object {path} has {found.meta['size']} bytes, over {max_bytes}")
-        return bytes(found.bytes())
 
     def exists(self, path: str) -> bool:
         try:
-            obstore.head(self._store, path)
+            self._size(path)
         except FileNotFoundError:
             self._require_bucket()
             return False
@@ -119,8 +144,9 @@ class Objects:
     def put_durable(self, path: str, data: bytes | memoryview) -> None:
         """Store an object, so that it is complete or absent even after a power cut. Network stores guarantee this
         when they answer. On local disk, this method syncs the file and its folders."""
+        self.before_change()
         if self.folder is None:
-            result = obstore.put(self._store, path, data, use_multipart=False)
+            result = self._request(lambda: obstore.put(self._store, path, data, use_multipart=False), write=True)
             if self.versions is not None:
                 self.versions.written(path, result["version"])
             return
@@ -149,15 +175,18 @@ class Objects:
 
     def folders(self, prefix: str) -> list[str]:
         """The names of the folders directly below ``prefix``."""
-        listed = obstore.list_with_delimiter(self._store, prefix)
+        listed = self._request(lambda: obstore.list_with_delimiter(self._store, prefix))
         return [each.rpartition("/")[2] for each in listed["common_prefixes"]]
 
     def sizes(self, prefix: str) -> dict[str, int]:
         """The size of each object below ``prefix``."""
-        return {found["path"]: found["size"] for batch in obstore.list(self._store, prefix) for found in batch}
+        return self._request(
+            lambda: {found["path"]: found["size"] for batch in obstore.list(self._store, prefix) for found in batch}
+        )
 
     def clear(self, prefix: str) -> None:
         """Delete everything below ``prefix``, on local disk also the temporary files that a crash has left."""
+        self.before_change()
         self.end_urls(prefix)
         if self.folder is not None:
             with contextlib.suppress(FileNotFoundError):
@@ -180,6 +209,7 @@ class Objects:
 
     def delete(self, paths: list[str]) -> None:
         """Delete these objects with their old versions."""
+        self.before_change()
         with self._deleting(paths):
             self._delete_current(paths)
 
@@ -189,12 +219,12 @@ class Objects:
     def _delete_current(self, paths: list[str]) -> None:
         """Another caller may delete some of them at the same time. A store that reports this stops there."""
         try:
-            obstore.delete(self._store, paths)
+            self._request(partial(obstore.delete, self._store, paths), write=True)
         except FileNotFoundError:
             self._require_bucket()
             for path in paths:
                 with contextlib.suppress(FileNotFoundError):
-                    obstore.delete(self._store, path)
+                    self._request(partial(obstore.delete, self._store, path), write=True)
 
 
 def open_objects(place: str) -> Objects:
@@ -203,17 +233,26 @@ def open_objects(place: str) -> Objects:
         folder = local_folder(place)
         if folder is not None:
             return Objects(LocalStore(folder, mkdir=True, automatic_cleanup=True), folder)
-        # A request ends after 30 s by default. client_options would replace those in the environment.
-        patience = timedelta(seconds=_RETRY_SECONDS)
-        open_store = partial(from_url, place, retry_config={"max_retries": _RETRIES, "retry_timeout": patience})
-        store = open_store()
-        if isinstance(store, S3Store):  # a bucket with Object Lock refuses writes without a checksum
-            store = open_store(checksum_algorithm=os.environ.get("AWS_CHECKSUM_ALGORITHM", "SHA256"))
-        return Objects(store)
+        return Objects(_open_bucket(place))
     except (BaseError, OSError, ValueError) as error:
         raise UnavailableError(
             Reason.STORAGE, "could not open the artifact store", expected="a folder or a URL", actual=cause_of(error)
         ) from None
+
+
+def _open_bucket(url: str) -> ObjectStore:
+    # A request ends after 30 s by default. client_options would replace those in the environment.
+    open_store = partial(from_url, url, retry_config={"max_retries": 0})
+    checksum = os.environ.get(_CHECKSUM, "SHA256")
+    if checksum:
+        store = open_store()
+        # A bucket with Object Lock refuses writes without a checksum.
+        return open_store(checksum_algorithm=checksum) if isinstance(store, S3Store) else store
+    del os.environ[_CHECKSUM]  # obstore would read it, and has no value for "none"
+    try:
+        return open_store()
+    finally:
+        os.environ[_CHECKSUM] = ""
 
 
 async def stored[**P, T](call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -226,4 +265,5 @@ async def stored[**P, T](call: Callable[P, T], *args: P.args, **kwargs: P.kwargs
             "the coordinator's artifact store failed; data that was committed before is intact",
             actual=cause_of(error),
             next_step="Check the store's bucket, free space and credentials, then continue from the committed offset",
+            details={RETRY_AFTER: str(math.ceil(error.seconds))} if isinstance(error, StoreThrottledError) else {},
         ) from None

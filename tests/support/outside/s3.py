@@ -24,6 +24,9 @@ class Bucket:
         self.objects: dict[str, bytes] = {}
         self.refuse: tuple[int, str] | None = None
         """The HTTP status and the error code of every answer."""
+        self.retry_after = ""
+        """The header of each refusal."""
+        self.refusals = 0
         self.reads = 0
         self.signed = 0
         """The number of requests with a signed URL."""
@@ -64,7 +67,9 @@ class _Handler(BaseHTTPRequestHandler):
             self._answer(403)
         elif self.bucket.refuse is not None:
             status, code = self.bucket.refuse
-            self._answer(status, f"<Error><Code>{code}</Code><Message>refused</Message></Error>".encode())
+            self.bucket.refusals += 1
+            pause = {"Retry_After": self.bucket.retry_after} if self.bucket.retry_after else {}
+            self._answer(status, f"<Error><Code>{code}</Code><Message>refused</Message></Error>".encode(), **pause)
         elif self.command == "PUT" and self.bucket.requires_checksum and not self._has_checksum(body):
             self._answer(400, b"<Error><Code>InvalidRequest</Code></Error>")
         elif self.command == "PUT":

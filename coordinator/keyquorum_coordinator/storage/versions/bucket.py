@@ -14,6 +14,7 @@ from xml.etree import ElementTree
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.blocking import request
+from keyquorum_runtime.web.connection import HttpResponse
 
 VALIDITY: Final = timedelta(minutes=15)
 """Of a signed URL."""
@@ -91,13 +92,20 @@ def encode_query(query: Mapping[str, str]) -> str:
     return urlencode(query, quote_via=quote)
 
 
-def send(method: str, url: str, body: bytes | None = None, headers: Mapping[str, str] | None = None) -> bytes:
-    """The body of a successful answer. A ``DELETE`` also succeeds if another coordinator was faster."""
+def exchange(
+    method: str, url: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
+) -> HttpResponse:
+    """The store's answer, whatever its status. Raises :class:`OSError`."""
     authorities = _authorities() if url.startswith("https:") else None
     try:
-        answer = request(method, url, body, headers, seconds=_SECONDS, max_bytes=_MAX_ANSWER, authorities=authorities)
+        return request(method, url, body, headers, seconds=_SECONDS, max_bytes=_MAX_ANSWER, authorities=authorities)
     except KeyquorumError as error:
         raise OSError(error.actual) from None
+
+
+def send(method: str, url: str, body: bytes | None = None, headers: Mapping[str, str] | None = None) -> bytes:
+    """The body of a successful answer. A ``DELETE`` also succeeds if another coordinator was faster."""
+    answer = exchange(method, url, body, headers)
     if answer.status not in ((202, 204, 404) if method == "DELETE" else (200,)):
         raise OSError(f"HTTP status {answer.status}: {parse_refusal(answer.body)}")
     return answer.body

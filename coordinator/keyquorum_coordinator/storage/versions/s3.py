@@ -50,6 +50,7 @@ class S3Bucket(Bucket):
     def __init__(self, store: S3Store) -> None:
         super().__init__(store.prefix)
         self._config = store.config
+        self._config.setdefault("checksum_algorithm", "SHA256")  # obstore would refuse an empty variable
 
     def _page(self, query: Mapping[str, str]) -> Page:
         url = obstore.sign(self._signer({"versions": "", **query}), "GET", "unused", VALIDITY)
