@@ -12,6 +12,7 @@ from collections import deque
 from contextlib import suppress
 from functools import cache, partial, partialmethod
 from types import SimpleNamespace
+from typing import ClassVar
 
 import grpc
 import grpc.aio
@@ -367,6 +368,30 @@ class Server:
         return next(filter(None, (handler.service(details) for handler in self._handlers)), None)
 
 
+class _WaitingServer:
+    """The blocking server of a custodian that is joining. It completes handshakes, and every call to it fails."""
+
+    ports: ClassVar[dict] = {}
+
+    def __init__(self, *_, **__):
+        self.machine = current_process().machine
+
+    def add_secure_port(self, address, credentials):
+        self._port = port_of(address)
+        if self._port in servers:
+            raise RuntimeError(f"port {self._port} is in use")
+        self.tls = credentials.present
+
+    def start(self):
+        self.ports[self._port] = self
+        current_process().resources[self] = self.stop
+
+    def stop(self, grace=None):
+        if self.ports.get(self._port) is self:
+            del self.ports[self._port]
+        return SimpleNamespace(wait=lambda: True)
+
+
 class Channel:
     def __init__(self, target, credentials, options=()):
         self.port = port_of(target)
@@ -393,7 +418,7 @@ class Channel:
     stream_stream = partialmethod(_method, "stream_stream")
 
     def get_state(self, try_to_connect=False):
-        server = servers.get(self.port)
+        server = servers.get(self.port) or _WaitingServer.ports.get(self.port)
         is_ready = server is not None and self.shakes_hands(server)
         is_ready = is_ready and not (server.machine.is_cut_off or current_process().machine.is_cut_off)
         return grpc.ChannelConnectivity.READY if is_ready else grpc.ChannelConnectivity.TRANSIENT_FAILURE
@@ -448,6 +473,7 @@ def _credentials(present, fetch=lambda: None, **_):
 
 def install():
     grpc.aio.server = Server
+    grpc.server = _WaitingServer
     grpc.aio.secure_channel = Channel
     grpc.secure_channel = _BlockingChannel
     grpc.ssl_channel_credentials = lambda roots, key=None, chain=None: SimpleNamespace(roots=roots, certificate=chain)

@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
 import grpc
 import grpc.aio
 from grpc_status import rpc_status
 
+from keyquorum_coordinator.board.newcomers import Newcomers
 from keyquorum_coordinator.board.store import Board
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.joining.documents import MAX_STORED
 from keyquorum_protos.v1 import board_pb2 as pb
 from keyquorum_protos.v1 import board_pb2_grpc as rpc
+from keyquorum_runtime.disk.file_stamps import Stamp, stamp_of
 from keyquorum_runtime.joining.board import MAX_MESSAGE
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.key_exchange import HybridOnly
@@ -29,10 +31,13 @@ class _Service(rpc.BoardServicer):
     def __init__(self, board: Board, thread: Executor) -> None:
         self._board = board
         self._thread = thread
+        self._newcomers = Newcomers()
+        self._stamp: Stamp | None = None
 
     async def Read(self, request: pb.ReadBoardRequest, context: Any) -> pb.ReadBoardResponse:
         board = self._board
         items, moved_to = await self._checked(request.caller, context, lambda: (board.items, board.moved_to()))
+        self._newcomers.hear(request.caller.ticket)
         answer, room = pb.ReadBoardResponse(listed=items, moved_to=moved_to), MAX_STORED
         for digest in items.keys() - set(request.known):
             if len(items[digest]) <= room:
@@ -49,8 +54,26 @@ class _Service(rpc.BoardServicer):
         issued = await self._checked(request, context, lambda: self._board.certify(request))
         return pb.BoardCertificate(certificate=issued)
 
+    def _follow_replicas(self) -> None:
+        """The caller's previous request may have gone to another coordinator with this folder."""
+        with suppress(OSError):
+            if (stamp := stamp_of(self._board.memory.path)) != self._stamp:
+                self._board.learn()
+                self._stamp = stamp
+
+    async def Reach(self, request: pb.ReachNewcomerRequest, context: Any) -> pb.ReachNewcomerResponse:
+        board, caller = self._board, request.caller
+        newcomer = await self._checked(caller, context, lambda: board.newcomer(caller, request.fingerprint))
+        try:
+            problem = await self._newcomers.obstacle(board.config, newcomer, request.address)
+        except KeyquorumError as error:
+            problem = error.message
+        return pb.ReachNewcomerResponse(reached=not problem, problem=problem)
+
     async def _checked[T](self, caller: pb.BoardPass, context: Any, work: Callable[[], T]) -> T:
         def run() -> T:
+            if self._board.config.may_have_replicas:
+                self._follow_replicas()
             self._board.check(caller)
             return work()
 

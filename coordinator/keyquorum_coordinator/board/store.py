@@ -227,6 +227,17 @@ class Board:
             raise _full()
         self.memory.note(**{_OFFERED: b"\n".join([*lines, line])})
 
+    def newcomer(self, caller: BoardPass, fingerprint: str) -> JoinRequest:
+        """The request of the custodian with this identity, for an operator who wants it to be reached."""
+        member = self._member(caller)
+        # Anyone with a link could make the coordinator connect to other machines.
+        if member is None or member.role != "operator":
+            raise RefusedError(Reason.ROLE, "only operators may have an address tried")
+        for request in self.register.requests.values():
+            if request.role == "custodian" and request.custodian.identity.fingerprint == fingerprint:
+                return request
+        raise StateError(Reason.NOT_FOUND, "the board has no request of this custodian")
+
     def certify(self, caller: BoardPass) -> bytes:
         """Each request gets one certificate. So a stolen ticket cannot replace a certificate that was withdrawn."""
         with self._lock:

@@ -76,6 +76,7 @@ def join(
     from keyquorum_custodian.keystore.locked import peek_scheme
     from keyquorum_custodian.keystore.sealing.record import SealingScheme
     from keyquorum_custodian.server.launch import become
+    from keyquorum_custodian.server.waiting import reachable
     from keyquorum_custodian.trust.delivery import DocumentDelivery
     from keyquorum_runtime.disk.files import read_bytes
     from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission, warn_of_listeners, warn_of_phrase
@@ -134,8 +135,9 @@ def join(
         if joined:
             warn_of_phrase(delivery.member.memory, words)
         else:
-            introduce(delivery.member, words, content_of(config.path(config.roster)))
-            wait_for_admission(delivery.member, lambda: _install(delivery))
+            with reachable(config):
+                introduce(delivery.member, words, content_of(config.path(config.roster)))
+                wait_for_admission(delivery.member, lambda: _install(delivery))
         if config.connect_to:
             look_for_move(directory, directory / CONFIG_NAME, "connect_to", listed=True)
         elif unattended.present_address(config) == NO_ADDRESS:

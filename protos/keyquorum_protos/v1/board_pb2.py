@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fkeyquorum_protos/v1/board.proto\x12\x0ckeyquorum.v1\"w\n\tBoardPass\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x12\n\ninvitation\x18\x02 \x01(\x0c\x12\x0e\n\x06ticket\x18\x03 \x01(\x0c\x12\x0f\n\x07replica\x18\x04 \x01(\t\x12\x0b\n\x03\x63sr\x18\x05 \x01(\x0c\x12\x17\n\x0frecertification\x18\x06 \x01(\x0c\"J\n\x10ReadBoardRequest\x12\'\n\x06\x63\x61ller\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BoardPass\x12\r\n\x05known\x18\x02 \x03(\x0c\"D\n\x11ReadBoardResponse\x12\x0e\n\x06listed\x18\x01 \x03(\x0c\x12\r\n\x05items\x18\x02 \x03(\x0c\x12\x10\n\x08moved_to\x18\x03 \x01(\t\"K\n\x12PostToBoardRequest\x12\'\n\x06\x63\x61ller\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BoardPass\x12\x0c\n\x04item\x18\x02 \x01(\x0c\"\x15\n\x13PostToBoardResponse\"\'\n\x10\x42oardCertificate\x12\x13\n\x0b\x63\x65rtificate\x18\x01 \x01(\x0c\x32\xe1\x01\n\x05\x42oard\x12G\n\x04Read\x12\x1e.keyquorum.v1.ReadBoardRequest\x1a\x1f.keyquorum.v1.ReadBoardResponse\x12K\n\x04Post\x12 .keyquorum.v1.PostToBoardRequest\x1a!.keyquorum.v1.PostToBoardResponse\x12\x42\n\x07\x43\x65rtify\x12\x17.keyquorum.v1.BoardPass\x1a\x1e.keyquorum.v1.BoardCertificateb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fkeyquorum_protos/v1/board.proto\x12\x0ckeyquorum.v1\"w\n\tBoardPass\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x12\n\ninvitation\x18\x02 \x01(\x0c\x12\x0e\n\x06ticket\x18\x03 \x01(\x0c\x12\x0f\n\x07replica\x18\x04 \x01(\t\x12\x0b\n\x03\x63sr\x18\x05 \x01(\x0c\x12\x17\n\x0frecertification\x18\x06 \x01(\x0c\"J\n\x10ReadBoardRequest\x12\'\n\x06\x63\x61ller\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BoardPass\x12\r\n\x05known\x18\x02 \x03(\x0c\"D\n\x11ReadBoardResponse\x12\x0e\n\x06listed\x18\x01 \x03(\x0c\x12\r\n\x05items\x18\x02 \x03(\x0c\x12\x10\n\x08moved_to\x18\x03 \x01(\t\"K\n\x12PostToBoardRequest\x12\'\n\x06\x63\x61ller\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BoardPass\x12\x0c\n\x04item\x18\x02 \x01(\x0c\"\x15\n\x13PostToBoardResponse\"e\n\x14ReachNewcomerRequest\x12\'\n\x06\x63\x61ller\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BoardPass\x12\x13\n\x0b\x66ingerprint\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\"9\n\x15ReachNewcomerResponse\x12\x0f\n\x07reached\x18\x01 \x01(\x08\x12\x0f\n\x07problem\x18\x02 \x01(\t\"\'\n\x10\x42oardCertificate\x12\x13\n\x0b\x63\x65rtificate\x18\x01 \x01(\x0c\x32\xb3\x02\n\x05\x42oard\x12G\n\x04Read\x12\x1e.keyquorum.v1.ReadBoardRequest\x1a\x1f.keyquorum.v1.ReadBoardResponse\x12K\n\x04Post\x12 .keyquorum.v1.PostToBoardRequest\x1a!.keyquorum.v1.PostToBoardResponse\x12\x42\n\x07\x43\x65rtify\x12\x17.keyquorum.v1.BoardPass\x1a\x1e.keyquorum.v1.BoardCertificate\x12P\n\x05Reach\x12\".keyquorum.v1.ReachNewcomerRequest\x1a#.keyquorum.v1.ReachNewcomerResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,8 +41,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_POSTTOBOARDREQUEST']._serialized_end=391
   _globals['_POSTTOBOARDRESPONSE']._serialized_start=393
   _globals['_POSTTOBOARDRESPONSE']._serialized_end=414
-  _globals['_BOARDCERTIFICATE']._serialized_start=416
-  _globals['_BOARDCERTIFICATE']._serialized_end=455
-  _globals['_BOARD']._serialized_start=458
-  _globals['_BOARD']._serialized_end=683
+  _globals['_REACHNEWCOMERREQUEST']._serialized_start=416
+  _globals['_REACHNEWCOMERREQUEST']._serialized_end=517
+  _globals['_REACHNEWCOMERRESPONSE']._serialized_start=519
+  _globals['_REACHNEWCOMERRESPONSE']._serialized_end=576
+  _globals['_BOARDCERTIFICATE']._serialized_start=578
+  _globals['_BOARDCERTIFICATE']._serialized_end=617
+  _globals['_BOARD']._serialized_start=620
+  _globals['_BOARD']._serialized_end=927
 # @@protoc_insertion_point(module_scope)

@@ -153,6 +153,57 @@ class PostToBoardResponse(_message.Message):
 Global___PostToBoardResponse: _TypeAlias = PostToBoardResponse  # noqa: Y015
 
 @_typing.final
+class ReachNewcomerRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CALLER_FIELD_NUMBER: _builtins.int
+    FINGERPRINT_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    fingerprint: _builtins.str
+    """The fingerprint of the custodian's identity. Its request must be on the board."""
+    address: _builtins.str
+    """Its address in the planned roster."""
+    @_builtins.property
+    def caller(self) -> Global___BoardPass: ...
+    def __init__(
+        self,
+        *,
+        caller: Global___BoardPass | None = ...,
+        fingerprint: _builtins.str = ...,
+        address: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "caller", b"caller", "fingerprint", b"fingerprint"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReachNewcomerRequest: _TypeAlias = ReachNewcomerRequest  # noqa: Y015
+
+@_typing.final
+class ReachNewcomerResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REACHED_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    reached: _builtins.bool
+    problem: _builtins.str
+    """Why not."""
+    def __init__(
+        self,
+        *,
+        reached: _builtins.bool = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["problem", b"problem", "reached", b"reached"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReachNewcomerResponse: _TypeAlias = ReachNewcomerResponse  # noqa: Y015
+
+@_typing.final
 class BoardCertificate(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

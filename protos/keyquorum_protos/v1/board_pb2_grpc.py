@@ -51,6 +51,11 @@ class BoardStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_board__pb2.BoardPass.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_board__pb2.BoardCertificate.FromString,
                 _registered_method=True)
+        self.Reach = channel.unary_unary(
+                '/keyquorum.v1.Board/Reach',
+                request_serializer=keyquorum__protos_dot_v1_dot_board__pb2.ReachNewcomerRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_board__pb2.ReachNewcomerResponse.FromString,
+                _registered_method=True)
 
 
 class BoardServicer:
@@ -79,6 +84,13 @@ class BoardServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Reach(self, request, context):
+        """Tries to reach a custodian that waits for its admission. Only for operators.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BoardServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -96,6 +108,11 @@ def add_BoardServicer_to_server(servicer, server):
                     servicer.Certify,
                     request_deserializer=keyquorum__protos_dot_v1_dot_board__pb2.BoardPass.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_board__pb2.BoardCertificate.SerializeToString,
+            ),
+            'Reach': grpc.unary_unary_rpc_method_handler(
+                    servicer.Reach,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_board__pb2.ReachNewcomerRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_board__pb2.ReachNewcomerResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -181,6 +198,33 @@ class Board:
             '/keyquorum.v1.Board/Certify',
             keyquorum__protos_dot_v1_dot_board__pb2.BoardPass.SerializeToString,
             keyquorum__protos_dot_v1_dot_board__pb2.BoardCertificate.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Reach(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Board/Reach',
+            keyquorum__protos_dot_v1_dot_board__pb2.ReachNewcomerRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_board__pb2.ReachNewcomerResponse.FromString,
             options,
             channel_credentials,
             insecure,

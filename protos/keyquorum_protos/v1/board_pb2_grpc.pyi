@@ -41,6 +41,8 @@ class BoardStub:
     """Adds a request to join, or a document that an operator has signed."""
     Certify: _grpc.UnaryUnaryMultiCallable[_board_pb2.BoardPass, _board_pb2.BoardCertificate]
     """The TLS certificate for the caller's admitted request, or for a replica of its pool."""
+    Reach: _grpc.UnaryUnaryMultiCallable[_board_pb2.ReachNewcomerRequest, _board_pb2.ReachNewcomerResponse]
+    """Tries to reach a custodian that waits for its admission. Only for operators."""
 
 @_typing.type_check_only
 class BoardAsyncStub(BoardStub):
@@ -55,6 +57,8 @@ class BoardAsyncStub(BoardStub):
     """Adds a request to join, or a document that an operator has signed."""
     Certify: _aio.UnaryUnaryMultiCallable[_board_pb2.BoardPass, _board_pb2.BoardCertificate]  # type: ignore[assignment]
     """The TLS certificate for the caller's admitted request, or for a replica of its pool."""
+    Reach: _aio.UnaryUnaryMultiCallable[_board_pb2.ReachNewcomerRequest, _board_pb2.ReachNewcomerResponse]  # type: ignore[assignment]
+    """Tries to reach a custodian that waits for its admission. Only for operators."""
 
 class BoardServicer(metaclass=_abc_1.ABCMeta):
     """Carries requests to join and signed documents (docs/spec/joining.md). It has its own port, because its callers may
@@ -84,5 +88,13 @@ class BoardServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_board_pb2.BoardCertificate, _abc.Awaitable[_board_pb2.BoardCertificate]]:
         """The TLS certificate for the caller's admitted request, or for a replica of its pool."""
+
+    @_abc_1.abstractmethod
+    def Reach(
+        self,
+        request: _board_pb2.ReachNewcomerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_board_pb2.ReachNewcomerResponse, _abc.Awaitable[_board_pb2.ReachNewcomerResponse]]:
+        """Tries to reach a custodian that waits for its admission. Only for operators."""
 
 def add_BoardServicer_to_server(servicer: BoardServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

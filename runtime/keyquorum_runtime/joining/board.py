@@ -13,9 +13,10 @@ from typing import Final, cast
 import grpc
 import grpc.aio
 
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.joining.documents import MAX_DOCUMENT
 from keyquorum_core.joining.link import BoardLink, pin_of
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_protos.v1 import board_pb2 as pb
 from keyquorum_protos.v1.board_pb2_grpc import BoardStub
 from keyquorum_runtime.rpc.errors import KEEP_TLS, from_rpc_error
@@ -77,6 +78,18 @@ class BoardClient:
             answer = stub.Certify(request, timeout=self._seconds)
         self._require_answer(answer)
         return answer.certificate
+
+    def obstacle_to(self, newcomer: RosterCustodian) -> str:
+        """Why the coordinator has not reached this custodian, NOT VERIFIED. Empty if it has. Only for operators."""
+        fingerprint = newcomer.identity.fingerprint
+        request = pb.ReachNewcomerRequest(caller=self._caller, fingerprint=fingerprint, address=newcomer.address)
+        try:
+            with self._stub() as stub:
+                answer = stub.Reach(request, timeout=self._seconds)
+            self._require_answer(answer)
+        except KeyquorumError as error:  # a coordinator of release 0.5 cannot try
+            return f"the coordinator has not tried: {error.message}"
+        return "" if answer.reached else answer.problem[:200] or "it gives no reason"
 
     def _require_answer(self, answer: object) -> None:
         """gRPC returns None if the board ends a call with OK and no message."""

@@ -20,11 +20,12 @@ sev-snp.image = "development platform"
 DESTROY = "keyquorum key destroy demo --epoch {epoch} --inbox --yes"
 
 
-def join(linked, name, port):
+def join(linked, name, port, more=""):
     """Starts a new custodian, and returns its fingerprint phrase."""
     link = re.search(LINK, linked.run(COORDINATOR, "keyquorum-coordinator link --dir DIR"))[0]
     phrase = re.search(WORDS, linked.run("olga", "keyquorum sign"))[1]
     options = f"--id {name} --jurisdiction {name[:2].upper()} --address {linked.host}:{port} --accept automatic"
+    options += more
     linked.servers[name] = linked.start(name, f"keyquorum-custodian join {link} --words '{phrase}' --dir DIR {options}")
     linked.servers[name].hear("Waiting")
     return linked.servers[name].hear(WORDS)
@@ -71,6 +72,19 @@ def create_service(linked, name):
 
 def names(items):
     return sorted((item["kind"], item["name"].rpartition("/")[2]) for item in items)
+
+
+def test_a_rule_that_needs_a_newcomer_is_signed_only_when_the_coordinator_reaches_it(linked):
+    mistaken = {"jp-1": join(linked, "jp-1", 7460, f" --listen {linked.host}:7462")}
+    linked.declare(custodians=dict.fromkeys(CUSTODIANS) | mistaken, quorum=3)
+    refusal = " ".join(linked.run("olga", "keyquorum cluster apply --yes", 1).split())
+    assert f"has not reached: jp-1 at {linked.host}:7460" in refusal
+    assert linked.sign_all("per") == 0
+
+    linked.declare(custodians=dict.fromkeys(CUSTODIANS) | {"no-1": join(linked, "no-1", 7461)})
+    linked.run("olga", "keyquorum cluster apply --yes")
+    assert linked.sign_all("per") > 0
+    linked.servers["no-1"].hear('"ready"')
 
 
 def test_work_goes_on_while_the_cluster_grows_and_each_admin_approves_once(linked):

@@ -16,6 +16,7 @@ from keyquorum.admin.proposals.custodians import as_operator, newest_changes, ou
 from keyquorum.admin.proposals.effects import Consequence
 from keyquorum.admin.proposals.items import MAX_SKIP, REQUEST, Item, OperatorView, State
 from keyquorum.admin.proposals.joining import key_file, register_of, update_profile
+from keyquorum.admin.proposals.newcomers import require_reached
 from keyquorum.admin.proposals.own_proposals import note_signed, warn_of_lost_proposals
 from keyquorum.admin.proposals.rival_rosters import (
     require_first_of_version,
@@ -45,6 +46,7 @@ from keyquorum_core.joining.fingerprint_phrase import parse_phrase
 from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.sponsor import sponsor_phrase
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
+from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import Revocations, check_dates
 from keyquorum_core.times import utc
 from keyquorum_runtime.joining.differences import is_showable, key_changes
@@ -142,6 +144,10 @@ class Inbox:
                     held = Holdings(unknown=error.message)
                 self._held = time.monotonic(), held
             return self._held[1]
+
+    def _require_reached(self, before: Roster, after: Roster) -> None:
+        """Raises ``NO_QUORUM`` if the next roster needs new custodians that the coordinator cannot reach."""
+        require_reached(before, after, self._holdings().holds, self._member.board.obstacle_to)
 
     def _judged(self, view: OperatorView, item: Item) -> Item:
         if item.kind == REQUEST or not item.missing or item.state == "superseded" or not item.showable:

@@ -72,7 +72,12 @@ def apply(
         typer.Option("--wait", help="Wait until the others have signed, all custodians serve, and keys are renewed."),
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Sign although keys, data, grants, services or jobs would be lost.")
+        bool,
+        typer.Option(
+            "--force",
+            help="Sign although keys, data, grants, services or jobs would be lost, or a needed new custodian was not"
+            " reached.",
+        ),
     ] = False,
     wait_for_keys: Annotated[
         str | None,
@@ -103,6 +108,8 @@ def apply(
         documents = [document for document, _ in planned.documents]
         if planned.unsigned and not force:
             _require_harmless(planned.consequences)
+            if planned.rosters is not None:
+                inbox._require_reached(*planned.rosters)
         # A script may repeat the command without --yes. It then signs nothing, and orders nothing.
         asks = not as_json and sys.stdin.isatty()
         if documents and not (yes or asks):
@@ -150,6 +157,8 @@ class _Plan:
     """The weakest outcome of the documents that stay as they are."""
     unconfirmed: list[Document]
     absent: list[str]
+    rosters: tuple[Roster, Roster] | None
+    """The roster in force, and the one that would replace it."""
 
     def facts(self) -> dict[str, object]:
         facts = {"consequences": [each.as_dict() for each in self.consequences], "then": list(map(str, self.steps))}
@@ -175,8 +184,6 @@ def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
     for document, changes in () if as_json else planned:
         show_changes(document.title, "(proposed already)" if document.signers else "", changes)
     roster = next((each.roster for each in documents if each.kind == "roster"), None)
-    if roster and chain:
-        _warn_of_needed_newcomers(chain[-1].roster, roster)
     if roster and (not chain or chain[-1].roster.quorum_of() != roster.quorum_of()):
         show_limits(decisions(roster.quorum_of(), cosigners=MAX_COSIGNERS))
     found, steps = inbox.consequences(documents, view), []
@@ -200,7 +207,8 @@ def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
     if not as_json:
         _note_signed(view, documents)
     unsigned = any(inbox.request.person[1] not in each.signers for each in documents)
-    return _Plan(planned, unsigned, found, steps, unchanged, *_unconfirmed(view, documents, unchanged))
+    rosters = (chain[-1].roster, roster) if roster and chain else None
+    return _Plan(planned, unsigned, found, steps, unchanged, *_unconfirmed(view, documents, unchanged), rosters)
 
 
 def _unconfirmed(
@@ -288,22 +296,6 @@ def _note_signed(view: OperatorView, planned: Iterable[Document]) -> None:
                 f"{who} signed {each.title}, and it can still come into force. If the file describes that document,"
                 " `keyquorum cluster apply --again` replaces it."
             )
-
-
-def _warn_of_needed_newcomers(before: Roster, after: Roster) -> None:
-    from keyquorum_core.commit_quorums import is_commit_quorum
-
-    present = {custodian.id for custodian in before.custodians}
-    staying = [custodian.id for custodian in after.custodians if custodian.id in present]
-    new = [
-        f"{custodian.id} at {custodian.shown_address}" for custodian in after.custodians if custodian.id not in present
-    ]
-    if new and not after.independent and not is_commit_quorum(after.quorum_of(), staying):
-        output.note(
-            f"WARNING: under the new rule, {', '.join(staying)} alone cannot commit changes. Before you sign, check"
-            f" that the coordinator can reach {', '.join(new)}. Otherwise pushes and grants fail at once, and all"
-            " releases stop after a day."
-        )
 
 
 def _of_admins(before: Roster, after: Roster) -> Iterator[str]:
