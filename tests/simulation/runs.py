@@ -12,12 +12,12 @@ from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.simulation import faults, network, rules, stories, system  # noqa: F401 - rules declares a step
+from tests.simulation import faults, network, pruning, rules, stories, system  # noqa: F401 - some declare steps
 from tests.simulation.decisions import Decisions
 from tests.simulation.history import History
 from tests.simulation.kernel import clock
 from tests.simulation.lies import forks  # noqa: F401 - it declares a step
-from tests.simulation.losses import aftermath, readiness, timelines  # noqa: F401 - they declare steps
+from tests.simulation.losses import aftermath, readiness, takeovers, timelines  # noqa: F401 - they declare steps
 from tests.simulation.model import Model, ViolationError
 
 IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None

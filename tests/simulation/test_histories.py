@@ -245,6 +245,19 @@ def test_a_backup_of_any_age_and_dropped_tables_lose_nothing(simulate):
     assert "result j2 -> ok -> ok" in audit
 
 
+def test_a_coordinator_is_rebuilt_after_pruning_and_the_one_that_it_replaced_does_no_harm(simulate):
+    story = (
+        "2-of-3; back_up_coordinator; grant d0 bob g1; pull bob d0; pull bob d0; compute bob d0; revoke_grant g1;"
+        "decrypt alice s0; decrypt alice s0; submit alice k0 now j1; prune; restore_coordinator 0; heal; result j1;"
+        "take_over; drop_tables"
+    )
+    told, _, audit = simulate("--story", story).partition("The story has ended")
+    assert re.search(r"have pruned [1-9]", told), told
+    assert "result j1 -> ok" in told
+    assert all(f"{line} -> ok" in audit for line in ("decrypt alice s0", "pull alice d0", "compute alice last")), audit
+    assert "pull bob d0 -> ok" not in audit
+
+
 def test_merging_two_copies_of_the_store_undoes_no_push(simulate):
     story = "2-of-3; merge_stores alice k0 ordered d1; merge_stores bob k0 reversed d2; drop_tables"
     assert set(re.findall(r"-> (\S+)", simulate("--story", story))) == {"ok"}

@@ -26,6 +26,7 @@ from keyquorum_coordinator.backup.folder import COPY_KEY, number_of, read_copy
 from keyquorum_coordinator.backup.withdrawals import REFUSED, merge_withdrawals
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, parse_config
 from keyquorum_coordinator.ledger.restoring.newest_file import note_restore, pending_restore_id
+from keyquorum_coordinator.ledger.restoring.takeover_request import TakeoverRequest, request_takeover
 from keyquorum_coordinator.ledger.setup import open_log, recreate_ledger
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.rebuilding.omitted_tables import note_nothing_omitted
@@ -101,7 +102,10 @@ def restore_backup(
         merge_withdrawals(config, content)
     signer = load_log_key(config.path(config.log_key))
     is_same_ledger = signer.origin == about.origin
-    note_restore(directory, fills_databases=len(survivors) < len(_DATABASES))
+    fills_databases = len(survivors) < len(_DATABASES)
+    note_restore(directory, fills_databases=fills_databases)
+    if fills_databases:
+        request_takeover(directory, TakeoverRequest.UNLESS_RUNNING)
     source.seek(start)
     filled = dict(_fill(config, read_entries(key, source), with_ledger=is_same_ledger))
     if not is_same_ledger:  # the ledger was continued since. The store and the custodians have the new one's leaves

@@ -1,4 +1,4 @@
-"""``backup``, ``backup verify`` and ``restore``."""
+"""``backup``, ``backup verify``, ``restore`` and ``take-over``."""
 
 from __future__ import annotations
 
@@ -123,7 +123,8 @@ def restore(
     """Restore a coordinator's folder and databases from a backup. Then start it with `serve`.
 
     Any data that has survived is kept. The coordinator fetches everything newer than the backup from its store and from
-    the custodians. The command is safe to run again.
+    the custodians. It takes over from the old coordinator, unless that one is still running. The command is safe to run
+    again.
     """
     from keyquorum_coordinator.backup.restore import Places, restore_backup
     from keyquorum_coordinator.server.lock import lock_new_folder
@@ -150,6 +151,25 @@ def restore(
             echo(printable(f"{places.store} is now its live store, which it changes. Keep another copy."))
         echo("Make sure that the old coordinator is off, and that its address leads here. Then run:")
         echo(f"  keyquorum-coordinator serve --dir {directory}")
+
+
+def take_over(directory: Directory, as_json: Json = False) -> None:
+    """Make this coordinator replace the one that the custodians serve, even if that one is running.
+
+    Use it if `status` says `standby`, and this is the coordinator that should run. It takes over as soon as it runs and
+    reaches enough custodians. They refuse every coordinator with other databases from then on.
+    """
+    from keyquorum_coordinator.config import load_config
+    from keyquorum_coordinator.ledger.restoring.takeover_request import TakeoverRequest, request_takeover
+
+    with refusals(as_json):
+        config = load_config(directory)
+        request_takeover(config.directory, TakeoverRequest.ORDERED)
+        if as_json:
+            typer.echo(json.dumps({"name": config.name, "cluster": config.cluster}))
+            return
+        echo(f"Coordinator {config.name} takes over as soon as it runs and reaches enough custodians. Check with:")
+        echo(f"  keyquorum-coordinator status --dir {directory}")
 
 
 def _opened(file: Path) -> BinaryIO:

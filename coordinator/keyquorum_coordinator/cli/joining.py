@@ -72,6 +72,7 @@ def start(
     from keyquorum_coordinator.cli.init import blocks_address, initialise, with_free_port
     from keyquorum_coordinator.cli.store_option import existing_store, require_records
     from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
+    from keyquorum_coordinator.ledger.restoring.takeover_request import TakeoverRequest, request_takeover
     from keyquorum_coordinator.ledger.signing_key import load_log_key, log_origin
     from keyquorum_core.ledger.log_keys import LogSigner
     from keyquorum_runtime.joining.dialogue import warn_of_listener, warn_of_listeners
@@ -105,6 +106,8 @@ def start(
                 signer = LogSigner.generate(f"{log_origin(cluster)}-{number}")
                 new = replace(new, ledger_tiles=f"{new.ledger_tiles}-{number}")
             initialise(new, now=int(time.time()), signer=signer)
+            if is_successor:  # the lost coordinator could return, and still has the store
+                request_takeover(directory, TakeoverRequest.ORDERED)
         config, memory = load_config(directory), JoiningStore(directory)
         check_same(directory, config.cluster, cluster)
         if is_successor and load_log_key(config.path(config.log_key)).origin == log_origin(cluster):

@@ -33,6 +33,7 @@ from keyquorum_protos.v1.drills_pb2_grpc import CanaryFaultsStub
 from keyquorum_protos.v1.ledger_copies_pb2_grpc import LedgerCopiesStub
 from keyquorum_protos.v1.restoration_pb2_grpc import RestorationStub
 from keyquorum_runtime.rpc.errors import from_rpc_error, from_status
+from keyquorum_runtime.rpc.fencing import TERM_DETAIL
 from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks, set_within
@@ -99,9 +100,7 @@ class CustodianLink:
         clock: Callable[[], float] = time.time,
         on_latency: Callable[[str, float], None] = lambda custodian, seconds: None,
         absence: Callable[[str], KeyquorumError | None] = lambda custodian: None,
-        restore_id: str = "",
     ) -> None:
-        self.restore_id = restore_id
         self.id = custodian.id
         self.jurisdiction = custodian.jurisdiction
         self.latency = Latency()
@@ -152,6 +151,8 @@ class CustodianLink:
         self.first_stream = asyncio.Event()
         self.on_stream: Callable[[], None] = lambda: None
         """Called whenever a stream opens."""
+        self.on_term: Callable[[str], object] = lambda term: None
+        """Called with the fencing term for which the custodian has refused a request, NOT VERIFIED."""
         self.on_time: Callable[[str, float], None] = lambda custodian, now: None
         """Called after each probe with the custodian's id and its present time."""
 
@@ -172,7 +173,7 @@ class CustodianLink:
             await self._channel.close()
 
     def renew_streams(self) -> None:
-        """Replace the streams with unused ones, so that the custodian no longer counts this coordinator as active."""
+        """Replace the streams with unused ones, which carry the present term, and do not count as active."""
         for lane in filter(None, (self._primary, self._second)):
             lane.end()
 
@@ -269,6 +270,8 @@ class CustodianLink:
             self.latency.add(elapsed)
             self._on_latency(self.id, elapsed)
         self.circuit.succeeded()
+        if answer.HasField("refusal") and (term := from_status(answer.refusal).details.get(TERM_DETAIL)):
+            self.on_term(term)
         waiting = pending.waiting
         if waiting is None:
             return
@@ -384,7 +387,7 @@ class CustodianLink:
 
     def _second_lane(self) -> StreamLane:
         if self._second is None and self._channel is not None:
-            self._second = StreamLane(self._channel, self._answer, self._group, self.restore_id)
+            self._second = StreamLane(self._channel, self._answer, self._group)
             self._spawn(self._run_second(self._second))
         if self._second is None:
             raise UnavailableError(Reason.UNAVAILABLE, f"{self.id} is not connected")
@@ -414,7 +417,7 @@ class CustodianLink:
             if self._channel is None:
                 return
             self.connections += 1
-            lane = self._primary = StreamLane(self._channel, self._answer, self._group, self.restore_id)
+            lane = self._primary = StreamLane(self._channel, self._answer, self._group)
             self.first_stream.set()
             self.on_stream()
             now = time.monotonic()

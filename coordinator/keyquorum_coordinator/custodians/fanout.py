@@ -35,6 +35,8 @@ from keyquorum_core.times import duration
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime import tracing
 from keyquorum_runtime.rpc.errors import from_status, to_status
+from keyquorum_runtime.rpc.fencing import CoordinatorClaim, FencingTerm
+from keyquorum_runtime.tls.channels import FollowingChannel
 from keyquorum_runtime.tls.connections import open_channel
 from keyquorum_runtime.tls.pairs import TlsSource, dns_name
 
@@ -268,10 +270,12 @@ class Fanout:
         max_releases: int = 256,
         clock: Callable[[], float] = time.time,
         on_latency: Callable[[str, float], None] = lambda custodian, seconds: None,
-        restore_id: str = "",
+        claim: CoordinatorClaim | None = None,
     ) -> None:
         self.roster = roster
-        self.restore_id = restore_id
+        self.claim = claim or CoordinatorClaim(FencingTerm(), "")
+        """What each call says about this coordinator."""
+        self._channels: list[FollowingChannel] = []
         self.quorum: Quorum = roster.quorum_of()
         self._deadline = deadline
         self._max_releases = max_releases
@@ -290,7 +294,10 @@ class Fanout:
                 partial(self.certificates_of, custodian.id),
                 dns_name(roster.cluster, "custodian", custodian.id),
             )
-            return open_channel(address, tls, roots, name, direct=not custodian.has_port)
+            channel = open_channel(address, tls, roots, name, direct=not custodian.has_port)
+            channel.metadata = self.claim.metadata()
+            self._channels.append(channel)
+            return channel
 
         self.links = {
             custodian.id: CustodianLink(
@@ -302,13 +309,20 @@ class Fanout:
                 clock=clock,
                 on_latency=on_latency,
                 absence=self.tunnels.absence,
-                restore_id=restore_id,
             )
             for custodian in roster.custodians
         }
         # The request ids are made here. If callers chose them, two callers could choose the same one.
         self._prefix = secrets.token_hex(8)
         self._count = 0
+
+    def enter_term(self, term: FencingTerm) -> None:
+        """Make all further calls and requests in this term."""
+        self.claim = CoordinatorClaim(term, self.claim.restore_id)
+        for channel in self._channels:
+            channel.metadata = self.claim.metadata()
+        for link in self.links.values():
+            link.renew_streams()
 
     def certificates_of(self, custodian: str) -> tuple[bytes, ...]:
         """The TLS certificates (PEM) that a custodian may use now."""

@@ -18,7 +18,6 @@ import grpc.aio
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from keyquorum_runtime.rpc.restore_id import restore_metadata
 from keyquorum_runtime.waiting import end_tasks
 
 _RELEASE: Final = "/keyquorum.v1.Custodian/Release"
@@ -38,12 +37,11 @@ class StreamLane:
         channel: grpc.aio.Channel,
         on_answer: Callable[[pb.ReleaseAnswer], None],
         group: int = 1,
-        restore_id: str = "",
     ) -> None:
         method: Callable[..., grpc.aio.StreamStreamCall[bytes, pb.ReleaseAnswer]] = channel.stream_stream(
             _RELEASE, request_serializer=None, response_deserializer=pb.ReleaseAnswer.FromString
         )
-        self._call = method(metadata=restore_metadata(restore_id))
+        self._call = method()
         self._on_answer = on_answer
         self._group = max(1, min(group, MAX_GROUP))
         self._queue: deque[bytes] = deque()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 
 import grpc
@@ -27,12 +28,14 @@ from keyquorum_coordinator.api.handlers import (
     WorkersService,
 )
 from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
+from keyquorum_coordinator.api.turning_away import TurningAway
 from keyquorum_coordinator.data.notices_api import DataNoticesService
 from keyquorum_coordinator.data.sealing_api import SEALING_ROLES, SealingService
 from keyquorum_coordinator.data.store_api import DataStoreService
 from keyquorum_coordinator.jobs.channels.service import ACCEPT, CHANNEL_ROLES, CONNECT
 from keyquorum_coordinator.secrets.reserves import Reserves
 from keyquorum_coordinator.server.former_operators import require_not_removed
+from keyquorum_coordinator.server.main_port import MainPort
 from keyquorum_coordinator.server.parts import SERVICES, CoordinatorParts
 from keyquorum_coordinator.services.api import AGENT_ROLES, AgentsService
 from keyquorum_coordinator.sharing.delegates import DelegateAccess
@@ -67,31 +70,44 @@ def call_limits(parts: CoordinatorParts) -> CallLimits:
     return CallLimits(_MAX_CALLS, dict.fromkeys(waiting, _MAX_WAITING), require=partial(_require_newest_ledger, parts))
 
 
-def open_listener(
-    parts: CoordinatorParts, delegates: DelegateAccess, limits: CallLimits
-) -> tuple[grpc.aio.Server, int]:
-    """The server, which is not started, and its port. Raises :class:`UnavailableError` if the address can't be used."""
+def open_listener(parts: CoordinatorParts, delegates: DelegateAccess, limits: CallLimits) -> MainPort:
+    """The listener, which is not started. Raises :class:`UnavailableError` if the address can't be used."""
     tunnels = TunnelsService(parts.fanout, parts.certificates.roots)
+    interceptors = [*_turning_away(parts), _guard(parts, delegates, tunnels), limits]
 
-    server = one_queue(
-        grpc.aio.server(interceptors=[_guard(parts, delegates, tunnels), limits], options=_server_options())
-    )
-    _add_services(parts, server)
-    add_TunnelsServicer_to_server(tunnels, server)
-    health_pb2_grpc.add_HealthServicer_to_server(parts.health, server)
-    reflection.enable_server_reflection((*SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME), server)
-    credentials = tls.server_credentials(parts.trust.tls, tunnels.roots)
-    try:
-        port = server.add_secure_port(parts.config.listen, credentials)
-    except RuntimeError:
-        port = 0
-    if not port:
-        raise UnavailableError(
-            Reason.UNAVAILABLE,
-            f"can't listen on {parts.config.listen}",
-            next_step="Check that the address belongs to this machine and that no other process uses the port",
-        )
-    return server, port
+    def open_server(address: str, options: Mapping[str, int]) -> tuple[grpc.aio.Server, int]:
+        server = one_queue(grpc.aio.server(interceptors=interceptors, options=_server_options(options)))
+        _add_services(parts, server)
+        add_TunnelsServicer_to_server(tunnels, server)
+        health_pb2_grpc.add_HealthServicer_to_server(parts.health, server)
+        reflection.enable_server_reflection((*SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME), server)
+        try:
+            port = server.add_secure_port(address, tls.server_credentials(parts.trust.tls, tunnels.roots))
+        except RuntimeError:
+            port = 0
+        if not port:
+            raise UnavailableError(
+                Reason.UNAVAILABLE,
+                f"can't listen on {address}",
+                next_step="Check that the address belongs to this machine and that no other process uses the port",
+            )
+        return server, port
+
+    return MainPort(parts.config.listen, open_server)
+
+
+def _turning_away(parts: CoordinatorParts) -> list[TurningAway]:
+    """A coordinator without replicas keeps its callers, and serves them as well as it can."""
+    if not parts.config.may_have_replicas:
+        return []
+    interceptor = TurningAway(lambda: parts.availability.cause, lasting=(ACCEPT,))
+
+    def send_callers_away() -> None:
+        interceptor.interrupt()
+        parts.channels.dismiss_workers()
+
+    parts.availability.on_unready = send_callers_away
+    return [interceptor]
 
 
 def _guard(parts: CoordinatorParts, delegates: DelegateAccess, tunnels: TunnelsService) -> RpcGuard:
@@ -100,7 +116,7 @@ def _guard(parts: CoordinatorParts, delegates: DelegateAccess, tunnels: TunnelsS
         parts.callers.admit(peer)
         parts.pacer.note_call()
 
-    under_name = Acting(parts.revocations.name_holders, delegates, parts.catching_up.admit)
+    under_name = Acting(parts.revocations.name_holders, delegates, partial(_require_current_store, parts))
 
     async def acting(peer: AuthenticatedPeer, name: str, method: str, *, is_open: bool = False) -> AuthenticatedPeer:
         await require_not_removed(parts.database, parts.trust.roster, peer, method)
@@ -179,6 +195,18 @@ def _add_services(parts: CoordinatorParts, server: grpc.aio.Server) -> None:
     certificates_pb2_grpc.add_CertificatesServicer_to_server(certificates, server)
 
 
+async def _require_current_store(parts: CoordinatorParts, method: str) -> None:
+    """In ``standby``, the error says which coordinator has the store."""
+    if parts.confirmation.state == "standby":
+        _require_newest_ledger(parts, method)
+    try:
+        await parts.catching_up.admit(method)
+    except UnavailableError:
+        if parts.confirmation.state == "standby" and (problem := parts.confirmation.problem) is not None:
+            raise parts.sequencer.refusal(problem) from None
+        raise
+
+
 def _require_newest_ledger(parts: CoordinatorParts, method: str) -> None:
     """Raises an error for calls that could write while the ledger is old: the job database may be as old."""
     problem = parts.confirmation.problem
@@ -192,7 +220,7 @@ async def _check_epoch(parts: CoordinatorParts, header: DataSetHeader) -> None:
         raise StateError(Reason.KEY_STATE, f"key {header.key_id} epoch {header.epoch} was destroyed")
 
 
-def _server_options() -> list[tuple[str, int]]:
+def _server_options(more: Mapping[str, int]) -> list[tuple[str, int]]:
     options = dict(tls.server_options())
     options |= {"grpc.max_receive_message_length": _MAX_RECEIVE, "grpc.keepalive_permit_without_calls": 1}
-    return list(options.items())
+    return list((options | dict(more)).items())

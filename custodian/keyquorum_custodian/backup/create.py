@@ -34,6 +34,7 @@ from keyquorum_custodian.backup.records import record_backup
 from keyquorum_custodian.config import CONFIG_NAME, REQUESTS, CustodianConfig
 from keyquorum_custodian.decide.records import DESTROYED, EpochRow
 from keyquorum_custodian.keystore.database import blob, number
+from keyquorum_custodian.keystore.fencing_term import FENCING_TERM, term_record
 from keyquorum_custodian.keystore.records import plain
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import LedgerChanges
@@ -288,6 +289,8 @@ def _small_records(keystore: Keystore, config: CustodianConfig, roster: Roster) 
     yield from _roster_files(keystore, config)
     yield from _files(config)
     yield from _bases(keystore)
+    if term := term_record(keystore):
+        yield BackupBodyRecord("file", {"name": FENCING_TERM}, term)
     # A restored custodian takes each log in its backup as accepted. A refused one would hide what it has left out.
     for log, size, root, note, accepted_at in keystore.select(
         "SELECT log, size, root, note, accepted_at FROM ledgers"

@@ -49,6 +49,7 @@ from keyquorum_custodian.config import REQUESTS, CustodianConfig, parse_config
 from keyquorum_custodian.decide.documents import Operators
 from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keystore.database import blob
+from keyquorum_custodian.keystore.fencing_term import FENCING_TERM
 from keyquorum_custodian.keystore.records import Accusation
 from keyquorum_custodian.keystore.restore_state import RESTORE, RestoreRecord, write_restore_record
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping
@@ -122,6 +123,8 @@ def restore(
             for name, data in files.items():
                 if name.startswith(BASES):
                     store.put_meta(bases_name(name.removeprefix(BASES)), data)
+                elif name == FENCING_TERM:
+                    store.put_meta(name, data)
             checked = check.finish(reader, operators.identities, operators.threshold)
             _finish(store, checked, now)
         _write_bulletins(folder / config.bulletins, store)
@@ -218,7 +221,7 @@ def _write_files(
             atomic.write_staged(folder / REQUESTS / Path(name).name, data)
         elif name == COLLATERAL:  # the custodian verifies it at each start
             atomic.write_staged(folder / config.bulletins / config.collateral.name, data)
-        elif name.startswith(BASES) and data.isascii():
+        elif (name.startswith(BASES) or name == FENCING_TERM) and data.isascii():
             continue  # it goes into the keystore
         elif name not in (CONFIGURATION, OPERATORS, POLICY_SIGNERS):
             raise MalformedError(Reason.MALFORMED, "unknown file in the backup", actual=ascii(name[:80]))

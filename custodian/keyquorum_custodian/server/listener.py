@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 import grpc
 import grpc.aio
@@ -65,15 +65,16 @@ async def listen(
     observe: Callable[[str, str], None],
     serving: bool = True,
     local: str = "",
+    screen: Callable[[str, Any], None] = lambda method, context: None,
 ) -> Listener:
     """Open a listener at ``address``. ``services`` maps each service's name to the role that may call it.
 
     ``add`` adds the services to the server. Their health is SERVING only if ``serving`` is true. Raises
     :class:`UnavailableError` if the address cannot be used. ``local`` is a UNIX socket on which it also listens, with
-    the same TLS. Then ``address`` may be empty.
+    the same TLS. Then ``address`` may be empty. ``screen`` is as for :class:`RpcGuard`.
     """
     roles = {f"/{name}/": frozenset({role}) for name, role in services.items()}
-    guard = RpcGuard(cluster, {**roles, **_OPEN_ROLES}, observe=observe, report=report)
+    guard = RpcGuard(cluster, {**roles, **_OPEN_ROLES}, observe=observe, report=report, screen=screen)
     server = grpc.aio.server(interceptors=[guard], options=tls.server_options(), maximum_concurrent_rpcs=_MAX_CALLS)
     add(one_queue(server))
     state = health.aio.HealthServicer()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 
@@ -31,6 +31,7 @@ class Reach:
         observe: Callable[[str, str], None],
         *,
         serving: bool = True,
+        screen: Callable[[str, Any], None] = lambda method, context: None,
     ) -> Listener:
         """Open the listener for coordinators, like :func:`listen`. Call :meth:`close` after it has stopped."""
         node, config = self._node, self._node.config
@@ -58,6 +59,7 @@ class Reach:
             add,
             observe=called,
             serving=serving,
+            screen=screen,
             local=self._dialer.socket.target if self._dialer else "",
         )
         if self._dialer:

@@ -121,7 +121,7 @@ class CustodianServer:
         )
         self._verdicts = VerdictCache(node)
         self._custodian = CustodianService(node, self.metrics, self._documents)
-        self._copies = LedgerCopiesService(node, self._verdicts, self._custodian.coordinators)
+        self._copies = LedgerCopiesService(node, self._verdicts, self._custodian.fence)
         self.address = ""
         self.admin_address = ""
         self.witness_address = ""
@@ -168,6 +168,7 @@ class CustodianServer:
             ),
             add_services,
             self._observe,
+            screen=self._custodian.fence.screen,
         )
         self._listeners.append(custodian)
         self.address = custodian.address

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from keyquorum_protos.v1 import changes_pb2 as keyquorum__protos_dot_v1_dot_changes__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'keyquorum_protos/v1/ledger_copies.proto\x12\x0ckeyquorum.v1\x1a!keyquorum_protos/v1/changes.proto\"@\n\rNewestRequest\x12\x0b\n\x03log\x18\x01 \x01(\t\x12\x0e\n\x06offers\x18\x02 \x01(\x08\x12\x12\n\nrestore_id\x18\x03 \x01(\t\"\x8e\x01\n\x0eNewestResponse\x12\x12\n\ncheckpoint\x18\x01 \x01(\x0c\x12\r\n\x05\x66irst\x18\x02 \x01(\x04\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x04\x12\x11\n\x04read\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x0e\n\x06offers\x18\x05 \x03(\x0c\x12 \n\x18serves_other_coordinator\x18\x06 \x01(\x08\x42\x07\n\x05_read\"x\n\x0bKeepRequest\x12\x0b\n\x03log\x18\x01 \x01(\t\x12\r\n\x05\x66irst\x18\x02 \x01(\x04\x12\x0e\n\x06leaves\x18\x03 \x03(\x0c\x12\x0c\n\x04size\x18\x04 \x01(\x04\x12\x0e\n\x06\x62\x65\x66ore\x18\x05 \x03(\x0c\x12\r\n\x05\x61\x66ter\x18\x06 \x03(\x0c\x12\x10\n\x08\x63ontents\x18\x07 \x03(\x0c\"m\n\x0cKeepResponse\x12\r\n\x05\x66irst\x18\x01 \x01(\x04\x12\x0b\n\x03\x65nd\x18\x02 \x01(\x04\x12\x11\n\x04read\x18\x03 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x04 \x01(\x04\x12\x13\n\x0bkeeps_tails\x18\x05 \x01(\x08\x42\x07\n\x05_read\"K\n\x0bReadRequest\x12\x0b\n\x03log\x18\x01 \x01(\t\x12\r\n\x05\x66irst\x18\x02 \x01(\x04\x12\x0f\n\x07\x63ontent\x18\x03 \x01(\t\x12\x0f\n\x07\x63hanges\x18\x04 \x01(\x08\"@\n\x0cReadResponse\x12\x0e\n\x06leaves\x18\x01 \x03(\x0c\x12\x0f\n\x07\x63ontent\x18\x02 \x01(\x0c\x12\x0f\n\x07\x64\x65\x63ided\x18\x03 \x01(\x04\"I\n\nTreePrefix\x12\x0c\n\x04size\x18\x01 \x01(\x04\x12\x0c\n\x04root\x18\x02 \x01(\x0c\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x03 \x01(\x04\x12\r\n\x05proof\x18\x04 \x03(\x0c\"5\n\rIndexResponse\x12\x11\n\tpositions\x18\x01 \x01(\x0c\x12\x11\n\tstatement\x18\x02 \x01(\x0c\"c\n\x10TakeIndexRequest\x12(\n\x06prefix\x18\x01 \x01(\x0b\x32\x18.keyquorum.v1.TreePrefix\x12\x11\n\tpositions\x18\x02 \x01(\x0c\x12\x12\n\nstatements\x18\x03 \x03(\x0c\"\x13\n\x11TakeIndexResponse\"9\n\x0fSignedStatement\x12\x11\n\tstatement\x18\x01 \x01(\x0c\x12\x13\n\x0b\x61ttachments\x18\x14 \x03(\x0c\x32\xa4\x03\n\x0cLedgerCopies\x12\x43\n\x06Newest\x12\x1b.keyquorum.v1.NewestRequest\x1a\x1c.keyquorum.v1.NewestResponse\x12=\n\x04Keep\x12\x19.keyquorum.v1.KeepRequest\x1a\x1a.keyquorum.v1.KeepResponse\x12=\n\x04Read\x12\x19.keyquorum.v1.ReadRequest\x1a\x1a.keyquorum.v1.ReadResponse\x12\x43\n\nStateIndex\x12\x18.keyquorum.v1.TreePrefix\x1a\x1b.keyquorum.v1.IndexResponse\x12L\n\tTakeIndex\x12\x1e.keyquorum.v1.TakeIndexRequest\x1a\x1f.keyquorum.v1.TakeIndexResponse\x12>\n\x05State\x12\x16.keyquorum.v1.Question\x1a\x1d.keyquorum.v1.SignedStatementb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'keyquorum_protos/v1/ledger_copies.proto\x12\x0ckeyquorum.v1\x1a!keyquorum_protos/v1/changes.proto\"@\n\rNewestRequest\x12\x0b\n\x03log\x18\x01 \x01(\t\x12\x0e\n\x06offers\x18\x02 \x01(\x08\x12\x12\n\nrestore_id\x18\x03 \x01(\t\"\xd6\x01\n\x0eNewestResponse\x12\x12\n\ncheckpoint\x18\x01 \x01(\x0c\x12\r\n\x05\x66irst\x18\x02 \x01(\x04\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x04\x12\x11\n\x04read\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x0e\n\x06offers\x18\x05 \x03(\x0c\x12 \n\x18serves_other_coordinator\x18\x06 \x01(\x08\x12\x0c\n\x04term\x18\x07 \x01(\t\x12 \n\x13last_call_of_others\x18\x08 \x01(\x04H\x01\x88\x01\x01\x42\x07\n\x05_readB\x16\n\x14_last_call_of_others\"x\n\x0bKeepRequest\x12\x0b\n\x03log\x18\x01 \x01(\t\x12\r\n\x05\x66irst\x18\x02 \x01(\x04\x12\x0e\n\x06leaves\x18\x03 \x03(\x0c\x12\x0c\n\x04size\x18\x04 \x01(\x04\x12\x0e\n\x06\x62\x65\x66ore\x18\x05 \x03(\x0c\x12\r\n\x05\x61\x66ter\x18\x06 \x03(\x0c\x12\x10\n\x08\x63ontents\x18\x07 \x03(\x0c\"m\n\x0cKeepResponse\x12\r\n\x05\x66irst\x18\x01 \x01(\x04\x12\x0b\n\x03\x65nd\x18\x02 \x01(\x04\x12\x11\n\x04read\x18\x03 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x04 \x01(\x04\x12\x13\n\x0bkeeps_tails\x18\x05 \x01(\x08\x42\x07\n\x05_read\"K\n\x0bReadRequest\x12\x0b\n\x03log\x18\x01 \x01(\t\x12\r\n\x05\x66irst\x18\x02 \x01(\x04\x12\x0f\n\x07\x63ontent\x18\x03 \x01(\t\x12\x0f\n\x07\x63hanges\x18\x04 \x01(\x08\"@\n\x0cReadResponse\x12\x0e\n\x06leaves\x18\x01 \x03(\x0c\x12\x0f\n\x07\x63ontent\x18\x02 \x01(\x0c\x12\x0f\n\x07\x64\x65\x63ided\x18\x03 \x01(\x04\"I\n\nTreePrefix\x12\x0c\n\x04size\x18\x01 \x01(\x04\x12\x0c\n\x04root\x18\x02 \x01(\x0c\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x03 \x01(\x04\x12\r\n\x05proof\x18\x04 \x03(\x0c\"5\n\rIndexResponse\x12\x11\n\tpositions\x18\x01 \x01(\x0c\x12\x11\n\tstatement\x18\x02 \x01(\x0c\"c\n\x10TakeIndexRequest\x12(\n\x06prefix\x18\x01 \x01(\x0b\x32\x18.keyquorum.v1.TreePrefix\x12\x11\n\tpositions\x18\x02 \x01(\x0c\x12\x12\n\nstatements\x18\x03 \x03(\x0c\"\x13\n\x11TakeIndexResponse\"9\n\x0fSignedStatement\x12\x11\n\tstatement\x18\x01 \x01(\x0c\x12\x13\n\x0b\x61ttachments\x18\x14 \x03(\x0c\x32\xa4\x03\n\x0cLedgerCopies\x12\x43\n\x06Newest\x12\x1b.keyquorum.v1.NewestRequest\x1a\x1c.keyquorum.v1.NewestResponse\x12=\n\x04Keep\x12\x19.keyquorum.v1.KeepRequest\x1a\x1a.keyquorum.v1.KeepResponse\x12=\n\x04Read\x12\x19.keyquorum.v1.ReadRequest\x1a\x1a.keyquorum.v1.ReadResponse\x12\x43\n\nStateIndex\x12\x18.keyquorum.v1.TreePrefix\x1a\x1b.keyquorum.v1.IndexResponse\x12L\n\tTakeIndex\x12\x1e.keyquorum.v1.TakeIndexRequest\x1a\x1f.keyquorum.v1.TakeIndexResponse\x12>\n\x05State\x12\x16.keyquorum.v1.Question\x1a\x1d.keyquorum.v1.SignedStatementb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,25 +35,25 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_NEWESTREQUEST']._serialized_start=92
   _globals['_NEWESTREQUEST']._serialized_end=156
   _globals['_NEWESTRESPONSE']._serialized_start=159
-  _globals['_NEWESTRESPONSE']._serialized_end=301
-  _globals['_KEEPREQUEST']._serialized_start=303
-  _globals['_KEEPREQUEST']._serialized_end=423
-  _globals['_KEEPRESPONSE']._serialized_start=425
-  _globals['_KEEPRESPONSE']._serialized_end=534
-  _globals['_READREQUEST']._serialized_start=536
-  _globals['_READREQUEST']._serialized_end=611
-  _globals['_READRESPONSE']._serialized_start=613
-  _globals['_READRESPONSE']._serialized_end=677
-  _globals['_TREEPREFIX']._serialized_start=679
-  _globals['_TREEPREFIX']._serialized_end=752
-  _globals['_INDEXRESPONSE']._serialized_start=754
-  _globals['_INDEXRESPONSE']._serialized_end=807
-  _globals['_TAKEINDEXREQUEST']._serialized_start=809
-  _globals['_TAKEINDEXREQUEST']._serialized_end=908
-  _globals['_TAKEINDEXRESPONSE']._serialized_start=910
-  _globals['_TAKEINDEXRESPONSE']._serialized_end=929
-  _globals['_SIGNEDSTATEMENT']._serialized_start=931
-  _globals['_SIGNEDSTATEMENT']._serialized_end=988
-  _globals['_LEDGERCOPIES']._serialized_start=991
-  _globals['_LEDGERCOPIES']._serialized_end=1411
+  _globals['_NEWESTRESPONSE']._serialized_end=373
+  _globals['_KEEPREQUEST']._serialized_start=375
+  _globals['_KEEPREQUEST']._serialized_end=495
+  _globals['_KEEPRESPONSE']._serialized_start=497
+  _globals['_KEEPRESPONSE']._serialized_end=606
+  _globals['_READREQUEST']._serialized_start=608
+  _globals['_READREQUEST']._serialized_end=683
+  _globals['_READRESPONSE']._serialized_start=685
+  _globals['_READRESPONSE']._serialized_end=749
+  _globals['_TREEPREFIX']._serialized_start=751
+  _globals['_TREEPREFIX']._serialized_end=824
+  _globals['_INDEXRESPONSE']._serialized_start=826
+  _globals['_INDEXRESPONSE']._serialized_end=879
+  _globals['_TAKEINDEXREQUEST']._serialized_start=881
+  _globals['_TAKEINDEXREQUEST']._serialized_end=980
+  _globals['_TAKEINDEXRESPONSE']._serialized_start=982
+  _globals['_TAKEINDEXRESPONSE']._serialized_end=1001
+  _globals['_SIGNEDSTATEMENT']._serialized_start=1003
+  _globals['_SIGNEDSTATEMENT']._serialized_end=1060
+  _globals['_LEDGERCOPIES']._serialized_start=1063
+  _globals['_LEDGERCOPIES']._serialized_end=1483
 # @@protoc_insertion_point(module_scope)

@@ -56,6 +56,8 @@ class NewestResponse(_message.Message):
     READ_FIELD_NUMBER: _builtins.int
     OFFERS_FIELD_NUMBER: _builtins.int
     SERVES_OTHER_COORDINATOR_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    LAST_CALL_OF_OTHERS_FIELD_NUMBER: _builtins.int
     checkpoint: _builtins.bytes
     """Signed note. It has this custodian's own cosignature if the custodian may cosign now. Empty if the custodian never
     accepted a checkpoint of this log.
@@ -67,6 +69,10 @@ class NewestResponse(_message.Message):
     """How many leaves the custodian has read, from the first one on."""
     serves_other_coordinator: _builtins.bool
     """Whether a coordinator with another restore id is using a release stream. Not signed."""
+    term: _builtins.str
+    """The highest fencing term that the custodian has seen (docs/spec/fencing.md). Empty from release 0.5."""
+    last_call_of_others: _builtins.int
+    """Grows whenever a coordinator with another restore id calls."""
     @_builtins.property
     def offers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Changes that the custodian wants to have in the ledger."""
@@ -80,13 +86,20 @@ class NewestResponse(_message.Message):
         read: _builtins.int | None = ...,
         offers: _abc.Iterable[_builtins.bytes] | None = ...,
         serves_other_coordinator: _builtins.bool = ...,
+        term: _builtins.str = ...,
+        last_call_of_others: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_read", b"_read", "read", b"read"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_call_of_others", b"_last_call_of_others", "_read", b"_read", "last_call_of_others", b"last_call_of_others", "read", b"read"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_read", b"_read", "checkpoint", b"checkpoint", "end", b"end", "first", b"first", "offers", b"offers", "read", b"read", "serves_other_coordinator", b"serves_other_coordinator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_call_of_others", b"_last_call_of_others", "_read", b"_read", "checkpoint", b"checkpoint", "end", b"end", "first", b"first", "last_call_of_others", b"last_call_of_others", "offers", b"offers", "read", b"read", "serves_other_coordinator", b"serves_other_coordinator", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__last_call_of_others: _TypeAlias = _typing.Literal["last_call_of_others"]  # noqa: Y015
+    _WhichOneofArgType__last_call_of_others: _TypeAlias = _typing.Literal["_last_call_of_others", b"_last_call_of_others"]  # noqa: Y015
     _WhichOneofReturnType__read: _TypeAlias = _typing.Literal["read"]  # noqa: Y015
     _WhichOneofArgType__read: _TypeAlias = _typing.Literal["_read", b"_read"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_call_of_others) -> _WhichOneofReturnType__last_call_of_others | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__read) -> _WhichOneofReturnType__read | None: ...
 
 Global___NewestResponse: _TypeAlias = NewestResponse  # noqa: Y015

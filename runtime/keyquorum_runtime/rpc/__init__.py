@@ -8,7 +8,7 @@
 - ``retry``: waits between attempts to reach a peer
 - ``read_ahead``: reads a stream ahead of its consumer
 - ``sending``: sends a stream, and keeps the refusal of a server that ends it early
-- ``restore_id``: tells a restored coordinator from the one that it replaces
+- ``fencing``: the term that tells a coordinator from the one that it has replaced
 - ``paging``: divides long lists into several answers
 - ``changes``: questions about the ledger's changes as messages
 """

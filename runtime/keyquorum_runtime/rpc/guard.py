@@ -109,7 +109,7 @@ class RpcGuard(grpc.aio.ServerInterceptor):
     reference, exception)`` is called for unexpected exceptions. ``admit`` can refuse a caller by raising an error.
     ``acting(peer, name, method)`` returns the caller as services see it, if it wants to act for the owner ``name``.
     Both are asked again during a stream, ``acting`` with ``is_open=True``. Of the methods with streams in both
-    directions, this holds for those in ``watched``.
+    directions, this holds for those in ``watched``. ``screen(method, context)`` can refuse a permitted call.
     """
 
     def __init__(
@@ -122,7 +122,9 @@ class RpcGuard(grpc.aio.ServerInterceptor):
         admit: Callable[[AuthenticatedPeer], None] = lambda peer: None,
         acting: Callable[..., Awaitable[AuthenticatedPeer]] | None = None,
         watched: Collection[str] = (),
+        screen: Callable[[str, Any], None] = lambda method, context: None,
     ) -> None:
+        self._screen = screen
         self._watched = watched
         self._cluster = cluster
         self._roles = dict(roles)
@@ -192,6 +194,7 @@ class RpcGuard(grpc.aio.ServerInterceptor):
                 expected=" or ".join(sorted(allowed)) or "no role",
                 actual=peer.role,
             )
+        self._screen(method, context)
 
     def _repeated_check(self, method: str, context: Any) -> Callable[[], Awaitable[None]]:
         """A check that the caller of an open stream still has its certificate, its name and its delegation."""

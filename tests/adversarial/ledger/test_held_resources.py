@@ -54,12 +54,13 @@ async def test_a_slow_answer_does_not_use_up_the_time_of_a_custodian_that_connec
         name: Mock(id=name, connected=name in "abc", connections=1, ledger_size=0, restored=False) for name in "abcde"
     }
     for link in links.values():
-        link.restore_id = ""
         link.ledger_copies.Newest = AsyncMock(return_value=NewestResponse())
     empty = SimpleNamespace(checkpoint=SimpleNamespace(size=0))
     log = Mock(keys=LogSigner.generate("demo/ledger").keys, newest=empty, size=0, gap=None)
     fanout = Mock(links=links, quorum=SimpleNamespace(is_qualified=lambda names: len(set(names)) >= 3))
-    opening = confirmation.NewestLogCheck(log, Mock(latest=empty), fanout, Mock(), pass_on=AsyncMock())
+    fanout.claim.restore_id = ""
+    term = SimpleNamespace(request=None, replaced_by=None, refresh=lambda: asyncio.sleep(0, False))
+    opening = confirmation.NewestLogCheck(log, Mock(latest=empty), fanout, Mock(), term=term, pass_on=AsyncMock())
     await opening._look()
 
     async def slowly(*_, **__):

@@ -40,7 +40,8 @@ def test_two_coordinators_share_the_releases_and_one_goes_on_alone(tmp_path):
             keys = [client.derive_key("data", "it", key="demo", classification="research") for _ in range(count)]
         return {each.key_check for each in keys}
 
-    with two_coordinators(Cluster(layout, spawn=forked.Popen), tmp_path) as doors:
+    cluster = Cluster(layout, spawn=forked.Popen)
+    with two_coordinators(cluster, tmp_path) as doors:
         with keyquorum.connect(layout.profile, passphrase=passphrase) as client:
             client.key_create("demo")
         with ThreadPoolExecutor(2) as callers:
@@ -48,6 +49,9 @@ def test_two_coordinators_share_the_releases_and_one_goes_on_alone(tmp_path):
         assert first == second
         assert len(first) == 1
         eventually(lambda: min(map(released_by, doors)) >= EACH, "each has served its own caller")
+        logs = [process.log for process in (*cluster.custodians.values(), *(door.process for door in doors))]
+        warnings = [line for log in logs for line in log.read_text().splitlines() if '"level": "warning"' in line]
+        assert not [line for line in warnings if re.search("LEDGER_|checkpoint refused", line)]
         doors[0].process.kill()
         assert derive(doors[1], 1) == first
 

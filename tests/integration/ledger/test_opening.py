@@ -12,7 +12,8 @@ async def test_a_connection_during_the_questions_leads_to_exactly_one_more_round
     monkeypatch.setattr(confirmation, "_PAUSE", 3600)
     link, rounds = SimpleNamespace(first_stream=asyncio.Event()), []
     log, fanout = LogSigner.generate("demo/ledger"), SimpleNamespace(links={"ch-1": link})
-    opening = confirmation.NewestLogCheck(log, Mock(), fanout, Mock(), pass_on=Mock())
+    term = SimpleNamespace(request=None)
+    opening = confirmation.NewestLogCheck(log, Mock(), fanout, Mock(), term=term, pass_on=Mock())
 
     async def look():
         rounds.append(link.first_stream.is_set())

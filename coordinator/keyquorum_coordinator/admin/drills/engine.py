@@ -422,7 +422,7 @@ class DrillEngine:
                 tunnels=around.fanout.tunnels,
                 deadline=around.deadline,
                 clock=around.clock,
-                restore_id=around.fanout.restore_id,
+                claim=around.fanout.claim,
             )
 
         def another() -> tuple[Fanout, CeremonyManager]:

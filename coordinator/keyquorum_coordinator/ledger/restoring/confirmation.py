@@ -7,7 +7,8 @@ the others. Then it is in one of these states:
 
 - ``current``: the log is the newest, and takes leaves.
 - ``asking``: too few custodians have answered.
-- ``standby``: the custodians are serving another coordinator, and one of the two was restored from a backup.
+- ``standby``: another coordinator has taken over, or this one was restored while the other is running
+  (docs/spec/fencing.md).
 - ``behind``: leaves are missing. They are fetched from copies
   (:mod:`~keyquorum_coordinator.ledger.restoring.recovery`). Until they are there, the coordinator serves nothing that
   writes.
@@ -23,7 +24,6 @@ releases can only tell the size that they accepted, without proof. These sizes c
 from __future__ import annotations
 
 import asyncio
-import math
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -35,11 +35,13 @@ from keyquorum_coordinator.custodians.bounds import clamp
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.log import TransparencyLog
+from keyquorum_coordinator.ledger.restoring.own_term import OwnTerm
 from keyquorum_coordinator.ledger.restoring.recovery import CopyHolder, Recovery, uninterrupted
 from keyquorum_coordinator.ledger.restoring.rejoin import RejoinRelay
+from keyquorum_coordinator.ledger.restoring.takeover_request import TakeoverRequest
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosignatures import together
-from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError, failure
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, failure
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare, log_name, open_checkpoint, verify_log_lines
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import LedgerStatus
@@ -57,8 +59,7 @@ _PAUSE: Final = 0.5
 _ASK_AGAIN: Final = 2.0
 _VOUCH_AGAIN: Final = 3.0
 _SILENT: Final = 5.0
-_TAKEOVER_SECONDS: Final = 30.0
-"""A restored copy waits so long after the live coordinator has gone, because that one may only be restarting."""
+_STORE_AGAIN: Final = 5.0
 
 _log = logger()
 
@@ -76,7 +77,8 @@ class _Known:
     signed: SignedCheckpoint | None
     copies: tuple[int, int]
     counts: bool
-    serves_other: bool = False
+    serves_other: bool
+    last_call_of_others: int | None
 
 
 class NewestLogCheck:
@@ -91,6 +93,7 @@ class NewestLogCheck:
         fanout: Fanout,
         recovery: Recovery,
         *,
+        term: OwnTerm,
         pass_on: Callable[[SignedCheckpoint], Awaitable[None]],
         on_change: Callable[[], None] = lambda: None,
         keep: Callable[[SignedCheckpoint | None], None] = lambda newest: None,
@@ -100,6 +103,7 @@ class NewestLogCheck:
         self._sequencer = sequencer
         self._fanout = fanout
         self._recovery = recovery
+        self._term = term
         self._on_change = on_change
         self._keep = keep
         self._pass_on = pass_on
@@ -121,9 +125,10 @@ class NewestLogCheck:
         that out, and in any coordinator from ``standby`` until then."""
         self.must_pause = asyncio.Event()
         """Set from ``standby`` until :attr:`may_work` is set again."""
-        if not is_from_backup:
+        if not is_from_backup and term.request is None:
             self.may_work.set()
-        self._rival_seen_at = -math.inf
+        self._rival_runs_at: set[str] = set()
+        """The custodians that another coordinator has called since their first answer."""
         self._has_served = False
         sequencer.hold(self._asking(fanout.links))
 
@@ -152,6 +157,15 @@ class NewestLogCheck:
             await self._keep_looking()
         finally:
             await end_tasks(self._returns.values())
+
+    async def watch_store(self) -> None:
+        """While too few custodians answer, only the store can show a takeover. Runs until it is cancelled."""
+        while True:
+            if self.state == "asking":
+                await self._term.look_at_store()
+                if self._term.request is None and (newer := self._term.replaced_by) is not None:
+                    self._stand_by(newer.refusal())
+            await asyncio.sleep(_STORE_AGAIN)
 
     async def _keep_looking(self) -> None:
         while True:
@@ -189,15 +203,27 @@ class NewestLogCheck:
             await self._ask_again()
             self._server = server
         due = [link for link in self._fanout.links.values() if self._due(link)]
-        if self.state == "current" and not due and self._ledger.confirmed:
-            return False
         await asyncio.gather(*(self._ask(link) for link in due))
+        if await self._term.refresh():
+            return await self._ask_in_new_term()
+        is_undisputed = self._term.request is None and self._term.replaced_by is None
+        if self.state == "current" and not due and self._ledger.confirmed and is_undisputed:
+            return False
         if (rival := self._rival()) is not None:
             self._stand_by(rival)
             return False
         if self._would_know_of_rival():
+            if self._term.request is not None:
+                await self._term.take_over()
+                return await self._ask_in_new_term()
             self._allow_work()
         return await self._decide(server)
+
+    async def _ask_in_new_term(self) -> bool:
+        """A custodian's newest checkpoint is final only once it refuses the earlier term."""
+        self._known.clear()
+        await self._ask_again()
+        return True
 
     def _would_know_of_rival(self) -> bool:
         """Whether every quorum has a custodian that answered, and all connected custodians were asked."""
@@ -221,24 +247,31 @@ class NewestLogCheck:
 
     def _rival(self) -> KeyquorumError | None:
         """Why this coordinator must leave the custodians to another one. Two that write would fork the ledger."""
+        request = self._term.request
+        if request is TakeoverRequest.ORDERED:
+            return None
+        if request is TakeoverRequest.DECLINED:
+            return _standby("it was running when this restored one started")
+        if request is None and (newer := self._term.replaced_by) is not None:
+            return newer.refusal()
         connected = {name for name in self._known if self._fanout.links[name].connected}
         # A custodian that this coordinator cannot reach any more may still serve the other one.
         taken = {name for name, said in self._known.items() if said.serves_other}
-        # A replacement can have taken over while this coordinator was frozen or cut off.
+        # Custodians of release 0.5 have no term, and show a takeover only in this way.
         if self.state == "current" and not self._fanout.quorum.is_qualified(taken & connected):
             return None
         # One malicious custodian must not stop a restore, so a quorum that is free outvotes it.
         if taken and not self._fanout.quorum.is_qualified(connected - taken):
-            self._rival_seen_at = time.monotonic()
+            # A running coordinator's next restart must not start a takeover. One malicious custodian cannot claim that.
+            if not self._fanout.quorum.is_qualified(self._fanout.links.keys() - self._rival_runs_at):
+                self._term.decline()
             return _standby(f"{', '.join(sorted(taken))} are serving it")
-        if self._is_from_backup and time.monotonic() < self._rival_seen_at + _TAKEOVER_SECONDS:
-            return _standby("it has just gone, and may only be restarting")
         return None
 
     async def _ask_again(self) -> None:
-        """Close the log until custodians have answered again, because another database server has taken over.
+        """Close the log until custodians have answered again, in a new term or after a failover.
 
-        It can lack leaves that other coordinators wrote after the earlier answers. Their checkpoints remain proofs."""
+        The log can lack leaves that others wrote after the earlier answers. Their checkpoints remain proofs."""
         self._known = {name: replace(known, connection=0, counts=False) for name, known in self._known.items()}
         self._asked.clear()
         self._enough_since = 0.0
@@ -259,10 +292,13 @@ class NewestLogCheck:
     async def _ask(self, link: CustodianLink) -> None:
         connection, now = link.connections, time.monotonic()
         self._asked.add(link.id)
-        request = pb.NewestRequest(log=self._name, restore_id=link.restore_id)
+        request = pb.NewestRequest(log=self._name, restore_id=self._fanout.claim.restore_id)
         try:
             found = await link.ledger_copies.Newest(request, timeout=_ANSWER_SECONDS)
             clamp(found)
+            # A malicious custodian could invent a takeover to stop this coordinator.
+            if found.term and not self._term.hear(found.term):
+                raise RefusedError(Reason.SIGNATURE, "its fencing term is not from a coordinator of this ledger")
             signed = self._open(found.checkpoint, link.id) if found.checkpoint else None
         except grpc.aio.AioRpcError as error:
             refused = from_rpc_error(error, link.id)
@@ -272,9 +308,13 @@ class NewestLogCheck:
         else:
             size = 0 if signed is None else signed.checkpoint.size
             copies = found.first, found.end
-            self._known[link.id] = _Known(
-                connection, now, size, signed, copies, not link.restored, found.serves_other_coordinator
+            last_call = found.last_call_of_others if found.HasField("last_call_of_others") else None
+            known = _Known(
+                connection, now, size, signed, copies, not link.restored, found.serves_other_coordinator, last_call
             )
+            if _shows_running_rival(self._known.get(link.id), known):
+                self._rival_runs_at.add(link.id)
+            self._known[link.id] = known
 
     def _open(self, note: bytes, custodian: str) -> SignedCheckpoint:
         """The checkpoint, with no other cosignature than a valid one of this custodian.
@@ -313,6 +353,8 @@ class NewestLogCheck:
             self._stop("forked", _forked(apart), together(theirs, same))
             return False
         missing = self._missing()
+        if missing is None and self._term.request is not None:  # the takeover comes first
+            missing = self._asking(self._fanout.links.keys() - self._known.keys())
         if missing is not None:
             self._stop("asking", missing)
             if not apart and any(link.restored for link in self._fanout.links.values()):
@@ -412,6 +454,15 @@ class NewestLogCheck:
             self._on_change()
 
 
+def _shows_running_rival(before: _Known | None, now: _Known) -> bool:
+    """The stream of a dead machine stays open for a while, so only a new call shows that a coordinator is running."""
+    if not now.serves_other:
+        return False
+    if now.last_call_of_others is None:  # release 0.5 cannot tell
+        return True
+    return before is not None and before.last_call_of_others != now.last_call_of_others
+
+
 def _signers(signed: SignedCheckpoint) -> tuple[int, set[str]]:
     """The size, and who cosigned it."""
     names = {line.name for line in signed.note.signatures}
@@ -423,7 +474,9 @@ def _standby(actual: str) -> KeyquorumError:
         Reason.UNAVAILABLE,
         "another coordinator of this cluster is running, so this one writes nothing",
         actual=actual,
-        next_step="Stop the one that should not run. To rehearse a restore, use `keyquorum-coordinator backup verify`",
+        next_step="Stop the one that should not run. To replace the other one, run"
+        " `keyquorum-coordinator take-over` for this one. To rehearse a restore, use"
+        " `keyquorum-coordinator backup verify`",
     )
 
 

@@ -160,7 +160,9 @@ class Copies:
                 if link.connected:
                     await self._update(link)
         except KeyquorumError as error:
-            _log.warning("ledger.not_copied", custodian=link.id, reason=str(error.reason), message=error.message)
+            # Another coordinator has moved the custodian on.
+            log = _log.debug if error.reason is Reason.LEDGER_CONFLICT else _log.warning
+            log("ledger.not_copied", custodian=link.id, reason=str(error.reason), message=error.message)
         except Exception as error:
             _log.error("ledger.internal_error", **failure(error))
 

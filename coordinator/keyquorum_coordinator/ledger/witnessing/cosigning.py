@@ -104,6 +104,8 @@ class Witnesses:
         self._alarms: set[tuple[str, str]] = set()
         self._prefix = secrets.token_hex(8)
         self._rounds = 0
+        self._ahead: dict[str, int] = {}
+        """The sizes that custodians have reported in refusals, and that this coordinator has not loaded yet."""
         self._awaited_proofs = 0
         self._cosigning = 0  # the size of the checkpoint in the round that is under way
         self._cosigned_last: set[str] = set()
@@ -486,7 +488,10 @@ class Witnesses:
         self._cosigned_last = set(lines)
         if not self._fanout.quorum.is_qualified(lines):
             refusals = {name: f"{error.reason}: {error.message}" for name, error in asked.refusals.items()}
-            _log.warning("ledger.no_quorum", size=target.checkpoint.size, cosigned=sorted(lines), refused=refusals)
+            overtaken = [name for name, error in asked.refusals.items() if error.reason is Reason.LEDGER_CONFLICT]
+            # Another coordinator was faster, and the next round begins where that one has ended.
+            log = _log.debug if self._fanout.quorum.is_qualified([*lines, *overtaken]) else _log.warning
+            log("ledger.no_quorum", size=target.checkpoint.size, cosigned=sorted(lines), refused=refusals)
             return set()
         await self._publish(target, lines)
         if tell:
@@ -508,8 +513,12 @@ class Witnesses:
         async with self._order:
             links = [link for link in self._fanout.links.values() if link.connected]
             await self._send_held(links)
-            ahead = max((link.ledger_size for link in links), default=0)
+            reported, self._ahead = self._ahead, {}
+            ahead = max([0, *reported.values(), *(link.ledger_size for link in links)])
             target = bare(await self._sequencer.reach(ahead))
+            for custodian, size in reported.items():
+                if size <= target.checkpoint.size:
+                    self._is_at(custodian, size)
             asked = CosigningRound((link.id for link in links), self._is_at)
             # Joined messages are merged.
             more = (
@@ -554,6 +563,8 @@ class Witnesses:
         if ledger_size <= self._sequencer.latest.checkpoint.size:
             self._updates.start_from(self._fanout.links[custodian], ledger_size)
             self.copies.wake(self._fanout.links[custodian], doubt=True)
+        else:
+            self._ahead[custodian] = ledger_size
 
     def _verified(self, target: SignedCheckpoint, answers: dict[str, bytes]) -> dict[str, tuple[NoteSignature, ...]]:
         """Both signature lines of each custodian with valid cosignatures. An invalid line would make the whole note

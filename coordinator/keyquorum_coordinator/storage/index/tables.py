@@ -29,7 +29,7 @@ class RecordRow(Base):
 
 class PositionRow(Base):
     """How far the database has followed the ledger or the store. ``source`` tells one ledger from another.
-    Further rows have the database's generation, and the ids of its restore and of the last one that omitted no table.
+    Further rows have its generation and term, and the ids of its restore and of the last one that omitted no table.
 
     ``time`` is the highest one in the ledger's changes so far, or when the store was last found old."""
 

@@ -18,7 +18,7 @@ from keyquorum_custodian.decide.skipping import require_stated
 from keyquorum_custodian.dry_runs.verdicts import VerdictCache
 from keyquorum_custodian.ledger.copies import FILE, MAX_LEAVES, EntryCopies
 from keyquorum_custodian.node import CustodianNode
-from keyquorum_custodian.server.calls.coordinators import ActiveCoordinators
+from keyquorum_custodian.server.calls.coordinators import CoordinatorFence
 from keyquorum_custodian.server.calls.description import CustodianDescriber
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
@@ -41,10 +41,8 @@ def _first_page(offers: Iterable[bytes]) -> list[bytes]:
 class LedgerCopiesService(rpc.LedgerCopiesServicer):
     """The calls of coordinators. The witness is used in this thread, and the file with the copies in others."""
 
-    def __init__(
-        self, node: CustodianNode, verdicts: VerdictCache, coordinators: ActiveCoordinators | None = None
-    ) -> None:
-        self._coordinators = coordinators or ActiveCoordinators()
+    def __init__(self, node: CustodianNode, verdicts: VerdictCache, fence: CoordinatorFence | None = None) -> None:
+        self._fence = fence or CoordinatorFence(node)
         self._verdicts = verdicts
         self._witness = node.witness
         self._node = node
@@ -83,9 +81,14 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
             return pb.NewestResponse(offers=offers)
         note = self._witness.newest(request.log)
         first, end = await asyncio.to_thread(self._copies.range, request.log)
-        has_rival = self._coordinators.has_other_than(request.restore_id)
         return pb.NewestResponse(
-            checkpoint=note, first=first, end=end, read=self._reader.read, serves_other_coordinator=has_rival
+            checkpoint=note,
+            first=first,
+            end=end,
+            read=self._reader.read,
+            serves_other_coordinator=self._fence.serves_other_than(request.restore_id, context),
+            last_call_of_others=self._fence.last_call_of_others(request.restore_id),
+            term=self._fence.term.encode(),
         )
 
     async def Keep(self, request: pb.KeepRequest, context: _Context) -> pb.KeepResponse:

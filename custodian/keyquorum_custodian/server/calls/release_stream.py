@@ -49,6 +49,14 @@ class Answering:
             return self._refuse(request, _group_too_large(len(request.group)))
         return pb.ReleaseAnswer(group=self._answers(request.group))
 
+    def turn_away(self, request: pb.ReleaseRequest, error: KeyquorumError) -> pb.ReleaseAnswer:
+        """Refuse each request of a message without looking at it."""
+        answers = [
+            pb.ReleaseAnswer(request_id=asked.request_id, custodian=self._node.config.id, refusal=to_status(error))
+            for asked in request.group[:MAX_GROUP] or [request]
+        ]
+        return pb.ReleaseAnswer(group=answers) if request.group else answers[0]
+
     async def answer_with_token(self, request: pb.ReleaseRequest) -> pb.ReleaseAnswer:
         """:meth:`answer` for releases whose seeds are in a hardware module. The event loop continues while the module
         computes. All checks are then made again."""
@@ -144,7 +152,9 @@ class Answering:
             counter = self._metrics.drill_refusals if self._is_drill(request) else self._metrics.refusals
             counter.labels(str(error.reason)).inc()
         what = "checkpoint refused" if as_witness else "release refused"
-        self._log.warning(what, request=request.request_id[:64], **error.as_dict())
+        # Another coordinator has shown this custodian more of the ledger. The sender continues from there.
+        log = self._log.debug if error.reason is Reason.LEDGER_CONFLICT else self._log.warning
+        log(what, request=request.request_id[:64], **error.as_dict())
         return pb.ReleaseAnswer(request_id=request.request_id, custodian=self._node.config.id, refusal=to_status(error))
 
     def _is_drill(self, request: pb.ReleaseRequest) -> bool:
