@@ -48,8 +48,8 @@ class Layer(IntEnum):
 class Finding:
     """A problem that needs attention.
 
-    ``critical`` means that a decryption, a pull or a job would fail through a fault of the cluster. ``about`` names the affected key, custodian or
-    other part of the cluster.
+    ``critical`` means that a decryption, a pull or a job would fail through a fault of the cluster. ``about`` names
+    the affected key, custodian or other part of the cluster.
     """
 
     critical: bool
