@@ -9,9 +9,9 @@ import math
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
-from wsgiref.simple_server import WSGIServer
+from wsgiref.types import WSGIApplication
 
-from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, start_http_server
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, make_wsgi_app, start_http_server
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
@@ -32,6 +32,8 @@ from keyquorum_runtime.readiness.findings import CLUSTER_STATES, State
 from keyquorum_runtime.readiness.storage import DATABASE, LEDGER_DATABASE, STORE
 from keyquorum_runtime.readiness.subjects import KINDS
 from keyquorum_runtime.readiness.verdicts import STATES, Prospect
+
+_Wrap = Callable[[WSGIApplication], WSGIApplication]
 
 SCRAPE_SECONDS = 2.0
 """How long a scrape waits for each of its three queries. By default, Prometheus gives up after ten seconds."""
@@ -181,7 +183,7 @@ class CoordinatorMetrics:
             registry=registry,
         )
         self._keys: set[str] = set()
-        self._server: WSGIServer | None = None
+        self._listener: MetricsListener | None = None
 
     def ledger_batch(self, leaves: int, seconds: float) -> None:
         self.ledger_batch_leaves.observe(leaves)
@@ -206,8 +208,10 @@ class CoordinatorMetrics:
 
     def judged(self, prospects: Sequence[Prospect]) -> None:
         """Report how many of each kind are in each state. Their names are not public."""
-        counts = collections.Counter((each.kind, each.state) for each in prospects)
-        for labels in itertools.product(KINDS, STATES):
+        counts = collections.Counter(
+            (each.kind, "needs_owner" if each.needs_owner else each.state) for each in prospects
+        )
+        for labels in itertools.product(KINDS, (*STATES, "needs_owner")):
             self.prospects.labels(*labels).set(counts[labels])
 
     def health(self, state: State, storage_problems: Collection[str]) -> None:
@@ -247,23 +251,34 @@ class CoordinatorMetrics:
         """Register the results of drills. ``kinds`` runs on the metrics server's thread at each request."""
         self.registry.register(_Drills(kinds, clock))
 
-    def serve(self, address: str) -> str:
-        """Listen on ``host:port``. Returns the address. Raises :class:`UnavailableError`."""
+    def serve(self, address: str, wrap: _Wrap = lambda metrics: metrics) -> str:
+        """Start a :class:`MetricsListener`, and return its address."""
+        self._listener = MetricsListener(address, self.registry, wrap)
+        return self._listener.address
+
+    def close(self) -> None:
+        if self._listener is not None:
+            self._listener.close()
+            self._listener = None
+
+
+class MetricsListener:
+    """Listens on ``host:port``. ``wrap`` can add paths to the application. Raises :class:`UnavailableError`."""
+
+    def __init__(self, address: str, registry: CollectorRegistry, wrap: _Wrap) -> None:
         host, port = parse_address(address, "metrics_listen")
         try:
-            server, _ = start_http_server(port, host.strip("[]"), self.registry)
+            self._server, _ = start_http_server(port, host.strip("[]"), registry)
         except OSError as error:
             raise UnavailableError(
                 Reason.UNAVAILABLE, f"can't serve metrics at {address}", actual=error.strerror
             ) from None
-        self._server = server
-        return f"{host}:{server.server_port}"
+        self._server.set_app(wrap(make_wsgi_app(registry)))
+        self.address = f"{host}:{self._server.server_port}"
 
     def close(self) -> None:
-        if self._server is not None:
-            self._server.shutdown()
-            self._server.server_close()
-            self._server = None
+        self._server.shutdown()
+        self._server.server_close()
 
 
 def _cosigned(newest: Mapping[str, Cosigned], name: str) -> float:

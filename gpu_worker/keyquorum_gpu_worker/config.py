@@ -22,7 +22,6 @@ from keyquorum_core.encoding.setting_fields import (
     INTEGER,
     TEXT,
     TEXTS,
-    bad_setting,
     matching,
     path,
     section,
@@ -38,22 +37,13 @@ from keyquorum_gpu_worker.evidence import Collection, EvidenceSource
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
 from keyquorum_gpu_worker.evidence.service_tokens import ServiceTokens
 from keyquorum_gpu_worker.jobs.network.settings import NetworkSettings
+from keyquorum_runtime.caller.other_coordinators import OTHER_COORDINATORS
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
 CONFIG_NAME = "worker.toml"
 SECTIONS = ("development", *EVIDENCE_TYPES, SERVICE_TOKENS)
-
-
-def _coordinators(fields: Fields, name: str) -> tuple[tuple[str, str], ...]:
-    coordinators = []
-    for entry in fields.texts(name, max_items=16):
-        coordinator, _, address = entry.partition("=")
-        if not (names.PRINCIPAL.fullmatch(coordinator) and address.rpartition(":")[2].isdigit()):
-            raise bad_setting(fields, name, "NAME=HOST:PORT", entry)
-        coordinators.append((coordinator, address))
-    return tuple(coordinators)
 
 
 def _networks(fields: Fields, name: str) -> tuple[IPv4Network | IPv6Network, ...]:
@@ -104,9 +94,10 @@ class WorkerConfig:
     """Private addresses that jobs' destinations may have, such as ``10.1.0.0/16``; never those of a cloud's own
     services."""
     nodes: Annotated[NetworkSettings, section(NetworkSettings)] = field(default_factory=NetworkSettings)
-    other_coordinators: Annotated[tuple[tuple[str, str], ...], TEXTS.read_by(_coordinators)] = ()
-    """``NAME=HOST:PORT`` of coordinators with another address. [Executors and users of
-    services](../guides/coordinator/coordinator.md#several-coordinators) then reach this machine there too."""
+    other_coordinators: Annotated[tuple[tuple[str, str], ...], OTHER_COORDINATORS] = ()
+    """``NAME=HOST:PORT`` of coordinators with another address. Calls [go
+    there](../guides/coordinator/coordinator.md#several-coordinators) if the first is unreachable or not ready, and
+    executors and users of services reach this machine there too."""
 
 
 def load_config(directory: Path) -> WorkerConfig:

@@ -150,6 +150,15 @@ def test_workers_that_stream_get_the_fuse_device():
     assert {"name": "fuse", "hostPath": {"path": "/dev/fuse"}} in pod["volumes"]
 
 
+def test_the_service_of_several_coordinators_follows_their_readiness():
+    several = "coordinator.replicas=2,coordinator.database=postgresql+psycopg://a@db/a,storage.existingClaim=shared"
+    objects = helm("coordinator", f"--set={several}")
+    (pods,) = specs(objects, "StatefulSet")
+    (main,) = pods["template"]["spec"]["containers"]
+    assert main["readinessProbe"]["httpGet"] == {"path": "/readyz?or-needed", "port": 9464}
+    assert not any(each.keys() & {"sessionAffinity", "publishNotReadyAddresses"} for each in specs(objects, "Service"))
+
+
 def test_optional_values_reach_valid_objects(tmp_path):
     values = {
         "imagePullSecrets": [{"name": "registry"}],

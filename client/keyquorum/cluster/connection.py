@@ -1,8 +1,8 @@
 """A connection to the coordinator over mTLS that survives its restarts and raises typed errors.
 
 Every call of this library can be repeated safely: submissions, commits and uploads are identified by the job's digest,
-ceremonies by their id. So a call is repeated if the connection fails, and if the coordinator says that it is stopping
-or busy. While the coordinator is away, the profile is read again, because it may name a replacement by now.
+ceremonies by their id. So a call is repeated if the connection fails, and if the coordinator says that it is stopping,
+busy or not ready. While the coordinator is away, the profile is read again, because it may name a replacement by now.
 
 Every answer is :class:`UnverifiedValue`.
 """
@@ -31,8 +31,10 @@ from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import drills_pb2_grpc as drills_rpc
 from keyquorum_protos.v1 import sealing_pb2_grpc as sealing_rpc
 from keyquorum_runtime.caller.connection import CoordinatorConnection
+from keyquorum_runtime.caller.other_coordinators import places_of
 from keyquorum_runtime.rpc.errors import busy
 from keyquorum_runtime.rpc.retry import BROKEN, Backoff, may_pass
+from keyquorum_runtime.rpc.turning_away import turned_away
 from keyquorum_runtime.rpc.unverified import UnverifiedValue
 from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.connections import dns_name
@@ -134,6 +136,7 @@ class ClientConnection(CoordinatorConnection):
             *_place(profile),
             peer=self._peer,
             remedy="Ask an operator for the newest roster, then run `keyquorum roster follow`.",
+            others=places_of(profile.cluster, profile.other_coordinators),
             clock=clock,
         )
         super().__init__(tls)
@@ -258,20 +261,21 @@ class ClientConnection(CoordinatorConnection):
         super().reached()
 
     def transient(self, error: grpc.aio.AioRpcError) -> bool:
-        """Whether to repeat the call, because the coordinator is away, stopping, starting or busy."""
+        """Whether to repeat the call, because the coordinator is away, stopping, starting, busy or not ready."""
         meant = self.error(error)
         passing = _until.get() is not None and may_pass(meant)
         if self.decided(error) and not meant.message.startswith(_STOPPING):
             early = self.starting and meant.reason in (Reason.UNAVAILABLE, Reason.NO_QUORUM)
             lasting = meant.reason is Reason.UNAVAILABLE  # custodians are missing
-            return early or meant.retry_after > 0 or (passing and not lasting)
+            return early or meant.retry_after > 0 or bool(turned_away(error)) or (passing and not lasting)
         if not (error.code() in BROKEN or busy(error) or passing):
             return False
         if self._reached and not self._away:
             _LOG.info("%s is offline; waiting for it", self._peer)
         self._away, self._broke = True, time.monotonic()
         self._follow_profile()
-        self._tls.move(*_place(self._profile), peer=self._peer)  # the profile also follows rosters by itself
+        others = places_of(self._profile.cluster, self._profile.other_coordinators)
+        self._tls.move(*_place(self._profile), peer=self._peer, others=others)  # the profile also follows rosters
         return self._tls.expired() is None
 
     def _follow_profile(self) -> None:
@@ -285,7 +289,7 @@ class ClientConnection(CoordinatorConnection):
         except KeyquorumError:  # it may be half written
             return
         same = found.cluster == known.cluster and found.roster.version >= known.roster.version
-        if same and _place(found) != _place(known):
+        if same and (_place(found), found.other_coordinators) != (_place(known), known.other_coordinators):
             self._profile = found
 
     async def unary[Request, Response](

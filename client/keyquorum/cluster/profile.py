@@ -98,6 +98,8 @@ class Profile:
     """A stamp that shows whether the file has changed since it was read."""
     default_key: str = ""
     """The key that commands use without ``--key``."""
+    other_coordinators: tuple[tuple[str, str], ...] = ()
+    """The names and addresses to use if :attr:`coordinator` is unreachable or not ready."""
     verified: dict[bytes, EpochCertificate] = field(default_factory=dict, init=False, compare=False)
     """A cache of the certificates that were verified against these rosters, by the SHA-256 of their envelope."""
     roster_sources: list[Callable[[], None]] = field(default_factory=list, init=False, compare=False)
@@ -301,6 +303,7 @@ def load_profile(
         path=file,
         stamp=stamp,
         default_key=written.default_key,
+        other_coordinators=written.other_coordinators,
     )
 
 

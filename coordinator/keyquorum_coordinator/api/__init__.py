@@ -5,6 +5,7 @@
 - ``messages``: writes domain values as protobuf messages
 - ``worker_messages``: writes the state of workers as protobuf messages
 - ``call_limits``: limits how many calls run at the same time
+- ``turning_away``: sends callers elsewhere while the coordinator is not ready
 - ``access``: what each caller may do with a job and its artifacts
 - ``requests``: carries out what owners and workers ask
 - ``certificates``: renews callers' certificates, and refuses withdrawn ones

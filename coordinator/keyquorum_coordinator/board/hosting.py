@@ -17,6 +17,7 @@ from keyquorum_coordinator.board.store import Board
 from keyquorum_coordinator.config import load_config, load_trust
 from keyquorum_coordinator.jobs.policy import install_document
 from keyquorum_coordinator.server import CoordinatorServer, serve
+from keyquorum_coordinator.server.readiness_path import answering_without_roster
 from keyquorum_coordinator.storage.database import RosterRow
 from keyquorum_coordinator.storage.rosters import keep_roster
 from keyquorum_core.changes.topics import Topic
@@ -81,14 +82,22 @@ class _Delivery:
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, lambda: None)  # serving reads the files anyway
-        while not stop.is_set():
-            self._install_roster()
-            if self._board.register.roster is not None and not self._awaits_admission():
-                with self._reported("start"):
-                    self._served = load_trust(self._config, int(time.time())).roster.version
-                    return True
-            notify_ready("waiting for a valid roster; only the board is open")
-            await self._step()
+        if self._has_valid_roster():
+            return True
+        async with answering_without_roster(self._config.metrics_listen):
+            while not stop.is_set():
+                notify_ready("waiting for a valid roster; only the board is open")
+                await self._step()
+                if not stop.is_set() and self._has_valid_roster():
+                    break
+        return not stop.is_set()
+
+    def _has_valid_roster(self) -> bool:
+        self._install_roster()
+        if self._board.register.roster is not None and not self._awaits_admission():
+            with self._reported("start"):
+                self._served = load_trust(self._config, int(time.time())).roster.version
+                return True
         return False
 
     def _awaits_admission(self) -> bool:

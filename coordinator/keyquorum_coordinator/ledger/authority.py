@@ -133,6 +133,8 @@ class Authority:
         self._stored = 0
         self._following: asyncio.Task[bool] | None = None
         self._fetch_at = 0.0
+        self._lacks_content = False
+        """Whether it is waiting for a change that only the custodians have."""
         self._known: Cache[str, NewestChange | None] = Cache(8192)
         self.version = 0
         """Rises whenever an answer may have changed."""
@@ -177,7 +179,7 @@ class Authority:
                             return
                         await asyncio.sleep(_FETCH_PAUSE / 4)
         except TimeoutError:
-            raise _still_reading() from None
+            raise _still_reading(needs_custodians=self._lacks_content) from None
 
     async def stored_position(self) -> int | None:
         """The number of leaves that the database has applied. None if the ledger has no changes."""
@@ -259,13 +261,16 @@ class Authority:
 
     async def _content(self, leaf: ChangeEntry) -> bytes | None:
         contents = self._changes.contents
+        self._lacks_content = False  # the database may hang
         row = await contents.stored(leaf.content_sha256, of_leaf=True)
+        self._lacks_content = row is None
         # Custodians are connected once the ledger is open.
         if row is None and self._sequencer.problem is None and time.monotonic() >= self._fetch_at:
             with contextlib.suppress(KeyquorumError):
                 row = await contents.find(leaf.content_sha256, of_leaf=True)
             if row is None:  # each call would ask all custodians again
                 self._fetch_at = time.monotonic() + _FETCH_PAUSE
+        self._lacks_content = row is None
         return None if row is None else row.content
 
     def _apply(self, found: Sequence[_Found], end: int, source: str, session: Session) -> bool:
@@ -320,9 +325,14 @@ def forget_ledger(session: Session) -> None:
     session.execute(delete(PositionRow).filter_by(name=_POSITION))
 
 
-def _still_reading() -> UnavailableError:
+def _still_reading(*, needs_custodians: bool) -> UnavailableError:
+    remedy = (
+        "start the custodians: they have the changes that it lacks"
+        if needs_custodians
+        else "its admin checks its database. `keyquorum-coordinator status` shows the cause"
+    )
     return UnavailableError(
         Reason.UNAVAILABLE,
         "the coordinator has not read all changes in its ledger yet",
-        next_step="Try again in a moment. If this lasts, start the custodians: they have the changes that it lacks",
+        next_step=f"Try again in a moment. If this lasts, {remedy}",
     )

@@ -23,12 +23,15 @@ from keyquorum_coordinator.jobs.channels.service import listen_for_users
 from keyquorum_coordinator.metrics import SCRAPE_SECONDS
 from keyquorum_coordinator.migration.unrecorded_changes import note_first_start
 from keyquorum_coordinator.server.listener import call_limits, open_listener
+from keyquorum_coordinator.server.main_port import MainPort
 from keyquorum_coordinator.server.parts import CoordinatorParts
+from keyquorum_coordinator.server.readiness_path import Replicas, with_readiness
 from keyquorum_coordinator.server.upkeep import loops
 from keyquorum_coordinator.sharing.delegates import DelegateAccess, listen
 from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.objects import Objects, ObjectStorage
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import Duty, keep_running
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
 from keyquorum_runtime.waiting import end_tasks
 
@@ -52,7 +55,9 @@ class CoordinatorServer(CoordinatorParts):
         self.ledger_url = ""
         self.workloads_address = ""
         self._limits = call_limits(self)
-        self._server: grpc.aio.Server | None = None
+        self._server: MainPort | None = None
+        self._replicas = Replicas(config, self.availability)
+        self._failover: list[asyncio.Task[None]] = []
         self._without_certificates: list[grpc.aio.Server] = []
         self._blocks: BlockListener | None = None
 
@@ -65,7 +70,7 @@ class CoordinatorServer(CoordinatorParts):
         revocations = self.revocations
         delegates = DelegateAccess(revocations.teams, self.config, self.trust, revocations.check_standing, self.clock)
         await self.set_health()
-        server, port = open_listener(self, delegates, self._limits)
+        server = open_listener(self, delegates, self._limits)
         if self.config.workloads_listen:
             logins, login_port = listen(delegates, self.config.workloads_listen, self.trust)
             self._without_certificates.append(logins)
@@ -76,7 +81,8 @@ class CoordinatorServer(CoordinatorParts):
         if blocks_at and isinstance(objects, Objects) and objects.folder is not None:  # other stores sign their URLs
             self._blocks = BlockListener(objects, objects.folder, blocks_at, self.config.blocks_url, self.clock)
         if self.config.metrics_listen:
-            self.metrics_address = self.metrics.serve(self.config.metrics_listen)
+            add_path = partial(with_readiness, self._replicas.answer)
+            self.metrics_address = self.metrics.serve(self.config.metrics_listen, add_path)
         self.metrics.track_queue(self.job_requests.dispatcher)
         self.metrics.track_ledger(lambda: self.sequencer.latest)
         self.metrics.track_cosignatures(self.cosignatures.newest, self.fanout.roster)
@@ -94,8 +100,15 @@ class CoordinatorServer(CoordinatorParts):
         await server.start()
         for other in self._without_certificates:
             await other.start()
-        self.address = f"{self.config.listen.rpartition(':')[0]}:{port}"
+        self.address = server.address
         self._tasks = [asyncio.create_task(loop) for loop in loops(self)]
+        if self.config.may_have_replicas:
+            failover = (
+                keep_running(Duty("probing the custodians and the databases"), self.availability.probe),
+                keep_running(Duty("closing connections"), server.close_connections_while_unready, self.availability),
+                keep_running(Duty("watching the other replicas"), self._replicas.run),
+            )
+            self._failover = [asyncio.create_task(loop) for loop in failover]
 
     def _read_for_scrape[T](self, work: Callable[[Session], T]) -> T:
         """Raises ``STORAGE`` early, so that a database that hangs does not make this process look dead."""
@@ -107,6 +120,7 @@ class CoordinatorServer(CoordinatorParts):
         """Stop accepting calls, tell waiting callers to try again, give other calls ``grace`` seconds, and close
         all."""
         self.job_requests.stopping.set()
+        await end_tasks(self._failover)
         await self.drills.close()
         await self.outlook.close()
         await self.status_reporter.teams.close()

@@ -123,9 +123,10 @@ spec:
             periodSeconds: 60
             timeoutSeconds: 15
           readinessProbe:
-            exec: {command: [keyquorum-coordinator, status, --dir=/var/lib/keyquorum/data]}
-            periodSeconds: 30
-            timeoutSeconds: 15
+            httpGet: {path: "/readyz", port: 9464}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
           image: registry.example/keyquorum-coordinator@sha256:0000000000000000000000000000000000000000000000000000000000000000
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

@@ -93,9 +93,12 @@ class ChannelEnd:
         try:
             if started is not None:
                 await started
-            tasks.append(asyncio.create_task(self._wait_at(self._link)))
-            others = self._link.config.other_coordinators
-            tasks += [asyncio.create_task(self._wait_at_other(*each)) for each in others]
+            config = self._link.config
+            if config.other_coordinators:  # the worker's own link can move between them
+                places = (config.coordinator_name, config.coordinator), *config.other_coordinators
+                tasks += [asyncio.create_task(self._wait_at_address(*place)) for place in places]
+            else:
+                tasks.append(asyncio.create_task(self._wait_at(self._link)))
             await asyncio.gather(*tasks)
         finally:
             await end_tasks(tasks)
@@ -132,8 +135,8 @@ class ChannelEnd:
             if not await backoff.wait():
                 raise StateError(Reason.NOT_FOUND, "the coordinator shows no cosigned release")
 
-    async def _wait_at_other(self, name: str, address: str) -> None:
-        config = replace(self._link.config, coordinator=address, coordinator_name=name)
+    async def _wait_at_address(self, name: str, address: str) -> None:
+        config = replace(self._link.config, coordinator=address, coordinator_name=name, other_coordinators=())
         link = CoordinatorLink(config, self._roster(), load_tls(config))
         try:
             await self._wait_at(link)

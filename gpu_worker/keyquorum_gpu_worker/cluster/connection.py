@@ -1,7 +1,7 @@
 """The worker's connection to the coordinator. It retries broken calls, for example while the coordinator restarts.
 
 All calls of the worker are idempotent, so they can be repeated. Errors that the coordinator itself returned are not
-retried. Every answer is :class:`Claimed`.
+retried, unless it sends the worker to another coordinator. Every answer is :class:`UnverifiedValue`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,9 @@ from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralStub
 from keyquorum_runtime.caller.connection import CoordinatorConnection
+from keyquorum_runtime.caller.other_coordinators import places_of
 from keyquorum_runtime.rpc.retry import BROKEN, Backoff
+from keyquorum_runtime.rpc.turning_away import turned_away
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.pairs import dns_name
@@ -42,11 +44,13 @@ class CoordinatorLink(CoordinatorConnection):
     ) -> None:
         self._patience = patience
         self.config = config
+        self._others = places_of(config.cluster, config.other_coordinators)
         tls = CallerTls(
             files,
             *self._place(roster),
             peer=self._peer,
             remedy="Put the newest roster into the worker's folder.",
+            others=self._others,
             report=logger().info,
         )
         super().__init__(tls)
@@ -58,7 +62,7 @@ class CoordinatorLink(CoordinatorConnection):
 
     def follow(self, roster: Roster) -> None:
         """For new calls, trust only this roster's certificates of the coordinator."""
-        self._tls.move(*self._place(roster), peer=self._peer)
+        self._tls.move(*self._place(roster), peer=self._peer, others=self._others)
 
     def _place(self, roster: Roster) -> tuple[str, list[bytes], str]:
         config, roots = self.config, [pem.encode() for pem in roster.coordinator_tls]
@@ -76,5 +80,5 @@ class CoordinatorLink(CoordinatorConnection):
         return self.fault(error)
 
     def transient(self, error: grpc.aio.AioRpcError) -> bool:
-        """Whether the transport failed, as opposed to an error that the coordinator returned."""
-        return error.code() in _TRANSIENT and not self.decided(error)
+        """Whether the transport failed or the coordinator is not ready, as opposed to its other errors."""
+        return error.code() in _TRANSIENT and (not self.decided(error) or bool(turned_away(error)))

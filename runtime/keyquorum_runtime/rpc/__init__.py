@@ -6,6 +6,7 @@
 - ``dispatch``: makes a server accept calls with less work
 - ``unverified``: the type of what only the coordinator says
 - ``retry``: waits between attempts to reach a peer
+- ``turning_away``: how a coordinator that is not ready sends a caller elsewhere
 - ``read_ahead``: reads a stream ahead of its consumer
 - ``sending``: sends a stream, and keeps the refusal of a server that ends it early
 - ``fencing``: the term that tells a coordinator from the one that it has replaced

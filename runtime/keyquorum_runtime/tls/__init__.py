@@ -7,6 +7,7 @@
 - ``channels``: a channel whose certificates can change
 - ``tls_files``: the TLS identity of a process, from files that may change
 - ``caller_tls``: the TLS connection of an owner, operator or worker
+- ``coordinator_choice``: which coordinator a caller tries next
 - ``expiry``: says when certificates and rosters end
 - ``roster_expiry``: says when a roster and its certificates end
 """

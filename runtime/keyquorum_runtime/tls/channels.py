@@ -43,6 +43,8 @@ class FollowingChannel(grpc.aio.Channel):
         self.closed = False
         self.metadata: tuple[tuple[str, str], ...] = ()
         """What every call sends in addition to its own metadata."""
+        self.changing_metadata: Callable[[], tuple[tuple[str, str], ...]] = tuple
+        """Returns more of it for each call."""
 
     def present(self) -> grpc.aio.Channel:
         """The channel for new calls."""
@@ -126,8 +128,8 @@ class _Method:
         if self._call is None or present is not self._made_for:
             self._made_for = present
             self._call = cast(Callable[..., Any], getattr(present, self._kind)(*self._given, **self._named))
-        if self._channel.metadata:
-            named["metadata"] = (*(named.get("metadata") or ()), *self._channel.metadata)
+        if added := self._channel.metadata + self._channel.changing_metadata():
+            named["metadata"] = (*(named.get("metadata") or ()), *added)
         call, parse = self._call(*given, **named), self._named.get("response_deserializer")
         if parse is None or self._kind.endswith("_stream"):
             return call

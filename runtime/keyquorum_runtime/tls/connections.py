@@ -28,6 +28,7 @@ from keyquorum_runtime.tls.pairs import (
 __all__ = [
     "MAX_MESSAGE",
     "OWN_CONNECTION",
+    "QUICK_PINGS",
     "TlsIdentity",
     "connector",
     "dns_name",
@@ -65,6 +66,12 @@ OWN_CONNECTION = (
     ("grpc.service_config", '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'),
 )
 """The options of a channel with a new connection, to any of a name's addresses. It can find another coordinator."""
+QUICK_PINGS = (
+    ("grpc.keepalive_time_ms", 2_500),
+    ("grpc.keepalive_timeout_ms", 4_000),
+    ("grpc.http2.ping_timeout_ms", 4_000),
+)
+"""The options of a channel that gives up a silent connection within 6.5 s, in time for one more attempt within 10 s."""
 
 
 def server_credentials(identity: TlsSource, client_roots: Roots) -> grpc.ServerCredentials:
@@ -112,7 +119,7 @@ def server_options() -> list[tuple[str, int]]:
         *_OPTIONS,
         ("grpc.so_reuseport", 0),
         # With the default, the server would close the connections of callers that ping.
-        ("grpc.http2.min_ping_interval_without_data_ms", 10_000),
+        ("grpc.http2.min_ping_interval_without_data_ms", 1_000),
     ]
 
 

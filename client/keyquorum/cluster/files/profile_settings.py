@@ -16,6 +16,7 @@ from keyquorum_core.encoding.setting_fields import (
     text,
 )
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_runtime.caller.other_coordinators import OTHER_COORDINATORS
 
 
 class OperatorSection(SettingsTable):
@@ -63,6 +64,9 @@ class ProfileFile(SettingsTable):
     state_dir: Annotated[Path | None, path()] = None
     """A folder for what the client has verified, and for its jobs' encrypted keys. You can delete its folders
     ``verified`` and ``certificates`` at any time. Only a workload can leave it out. Default: a temporary folder."""
+    other_coordinators: Annotated[tuple[tuple[str, str], ...], OTHER_COORDINATORS] = ()
+    """``NAME=HOST:PORT`` of coordinators with another address. Calls [go
+    there](../guides/coordinator/coordinator.md#several-coordinators) if the first is unreachable or not ready."""
     default_key: Annotated[str, text(64)] = ""
     """The key that commands use without ``--key`` and ``KEYQUORUM_KEY``."""
     drill: Annotated[Path | None, path()] = None

@@ -22,11 +22,16 @@ class StorageProbe:
     """At most one run of ``check`` is under way, so that a store that hangs does not collect threads."""
 
     def __init__(
-        self, what: str, check: Callable[[], Awaitable[object]], on_change: Callable[[], None] = lambda: None
+        self,
+        what: str,
+        check: Callable[[], Awaitable[object]],
+        on_change: Callable[[], None] = lambda: None,
+        hang_seconds: float | None = None,
     ) -> None:
         self.error: KeyquorumError | None = None
         """Why the last run failed, or why the present run counts as failed."""
         self._what = what
+        self._hang_seconds = hang_seconds or _HANG_SECONDS
         self._check = check
         self._on_change = on_change
         self._running: asyncio.Task[None] | None = None
@@ -48,13 +53,13 @@ class StorageProbe:
         if self._running is None or self._running.done():
             self._has_result.clear()
             self._running = asyncio.create_task(self._run())
-        await set_within(self._has_result, _HANG_SECONDS + 1 if self.error is None else _RECOVERY_SECONDS)
+        await set_within(self._has_result, self._hang_seconds + 1 if self.error is None else _RECOVERY_SECONDS)
 
     async def close(self) -> None:
         await end_tasks([self._running] if self._running is not None else [])
 
     async def _run(self) -> None:
-        hanging = asyncio.get_running_loop().call_later(_HANG_SECONDS, self._note_hang)
+        hanging = asyncio.get_running_loop().call_later(self._hang_seconds, self._note_hang)
         try:
             await self._check()
         except KeyquorumError as error:
@@ -68,7 +73,7 @@ class StorageProbe:
         self._finished_at = time.monotonic()
 
     def _note_hang(self) -> None:
-        message = f"{self._what} has not answered for {duration(_HANG_SECONDS)}"
+        message = f"{self._what} has not answered for {duration(self._hang_seconds)}"
         self._note(
             self.error or UnavailableError(Reason.STORAGE, message, next_step="Check its server and the network")
         )

@@ -43,7 +43,7 @@ class StorageHealth:
         self._on_change = on_change
         self._failing: set[str] = set()
         self._path = f"health/{secrets.token_hex(8)}"
-        self.database_reads = StorageProbe("the coordinator's database", self._read_database, self._changed)
+        self.database_reads = StorageProbe("the coordinator's database", self.read_database, self._changed)
         self.store_reads = StorageProbe("the object store", self._read_store, self._changed)
         self._store_writes = StorageProbe("the object store", self._write_store, self._changed)
         self._probes = {
@@ -96,7 +96,7 @@ class StorageHealth:
         self._failing = set(problems)
         self._on_change()
 
-    async def _read_database(self) -> None:
+    async def read_database(self) -> None:
         await self._database.read(lambda session: session.get(ClockRow, "health"))
 
     async def _write_database(self) -> None:

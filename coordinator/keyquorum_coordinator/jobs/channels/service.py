@@ -51,6 +51,10 @@ class ChannelsService(rpc.ChannelsServicer):
         self.users_port = 0
         """The port of ``channels_listen``, or 0."""
 
+    def dismiss_workers(self) -> None:
+        """See :meth:`Switchboard.dismiss`."""
+        self._switchboard.dismiss()
+
     async def Prove(self, request: pb.ProveRequest, context: Any) -> Outcome:
         releases = self._job_requests.releases
         await releases.written(request.job_id)

@@ -6,6 +6,7 @@ The coordinator only copies messages. It holds one at a time for each direction,
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections import deque
 from contextlib import suppress
 from typing import Any, Final
@@ -56,6 +57,13 @@ class Switchboard:
         finally:
             worker.ended.set()
             self._forget_worker(target, worker)
+
+    def dismiss(self) -> None:
+        """End the streams that have no caller, so that their workers can wait at another coordinator."""
+        waiting, self._waiting = self._waiting, {}
+        for agents in waiting.values():
+            for worker in itertools.chain(*agents.values()):
+                worker.ended.set()
 
     async def connect(self, target: str, context: Any) -> None:
         """Serve a caller. The agents of a service take turns. Raises ``UNAVAILABLE`` if no worker waits here."""

@@ -26,9 +26,7 @@ spec:
   {{- if ne .Values.serviceType "ClusterIP" }}
   externalTrafficPolicy: Local # the network policy needs the caller's address
   {{- end }}
-  {{- if and (eq .Values.role "coordinator") (gt (int .Values.coordinator.replicas) 1) }}
-  sessionAffinity: ClientIP # the other replicas see a new document on the board some seconds later
-  {{- else }}
+  {{- if not (and (eq .Values.role "coordinator") (gt (int .Values.coordinator.replicas) 1)) }}
   publishNotReadyAddresses: true # there is no other pod, and members join before a coordinator is ready
   {{- end }}
   selector: {{ include "keyquorum.labels" . }}

@@ -51,7 +51,8 @@ spec:
           args: [serve, --dir=/var/lib/keyquorum/data, --passphrase-file=/etc/keyquorum/passphrase]
           {{- else }}
           {{- $alive = "tcpSocket: {port: 7444} # the only port until the first roster is signed" }}
-          {{- $ready = ternary $alive $ready $several }}
+          {{- /* The Service drops replicas that fail, but members, custodians' tunnels and callers may still need them. */}}
+          {{- $ready = printf "httpGet: {path: %q, port: 9464}" (ternary "/readyz?or-needed" "/readyz" $several) }}
           args: [serve, --dir=/var/lib/keyquorum/data]
           {{- end }}
           startupProbe:
@@ -64,8 +65,14 @@ spec:
             timeoutSeconds: 15
           readinessProbe:
             {{ $ready }}
+            {{- if eq $role "coordinator" }}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+            {{- else }}
             periodSeconds: 30
             timeoutSeconds: 15
+            {{- end }}
           {{- include "keyquorum.container" . | nindent 10 }}
       volumes:
         - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 256Mi}}
