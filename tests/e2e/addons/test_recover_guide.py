@@ -39,8 +39,13 @@ def test_one_person_restores_the_coordinator_from_an_old_backup(linked):
     status = linked.until("olga", guide("keyquorum status"), "everything can be released")
     assert "coordinator* never" not in status
     assert "; coordinator* " in status
-    # The other commands are for a data set that lost its name in a merge, which this story does not have.
-    assert guide.unused() == ["keyquorum data list", "keyquorum data remove DIGEST", "keyquorum data pull DIGEST FILE"]
+    # The other commands are for an old coordinator that still runs, and for a data set that lost its name in a merge.
+    assert guide.unused() == [
+        "keyquorum-coordinator take-over --dir DIR",
+        "keyquorum data list",
+        "keyquorum data remove DIGEST",
+        "keyquorum data pull DIGEST FILE",
+    ]
     check_secret(linked)
     with linked.connect("alice") as alice, alice.result(job) as result:
         assert result.files
