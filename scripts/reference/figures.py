@@ -322,6 +322,25 @@ def _roles() -> str:
     return table(("", "caller", "coordinator", "each custodian", "PostgreSQL"), rows)
 
 
+def _failover() -> str:
+    def cells(what: str, name: str) -> Row:
+        last_error = _get(f"failover/{name}/last_error_s")
+        errors = Target(15).cells(last_error, "s")[0] if last_error else "no error"
+        return what, errors, Target(10).cells(_get(f"failover/{name}/longest_call_s"), "s")[0]
+
+    failures = {
+        "the coordinator loses its custodians": "custodians_cut",
+        "the custodians fall silent": "custodians_silent",
+        "the coordinator loses its database": "database_cut",
+        "the database falls silent": "database_silent",
+        "the link to the clients falls silent": "callers_silent",
+        "only their requests are lost": "requests_lost",
+        "only the answers are lost": "answers_lost",
+    }
+    columns = "", "last error (target: at most 15 s)", "longest call (target: at most 10 s)"
+    return table(columns, [cells(what, name) for what, name in failures.items()])
+
+
 def _two_coordinators() -> str:
     def cells(what: str, name: str, alone: str) -> Row:
         both = _get(f"capacity/two_coordinators/{name}")
@@ -352,6 +371,7 @@ _PAGES = {
         _keys,
         _changes,
         _coordinator,
+        _failover,
         _growth,
         _large_clusters,
         _memory,
