@@ -38,7 +38,9 @@ class _Turn:
         self.queue = queue
         self.granted = asyncio.Event()
         self.began = 0.0
-        self.stall_timer: asyncio.TimerHandle | None = None
+        self.is_answered = False
+        self.is_over = False
+        self.timer: asyncio.TimerHandle | None = None
         """Set while the turn counts for its owner."""
 
 
@@ -67,20 +69,17 @@ class ReleaseTurns:
     async def in_turn[T](self, owner: str, answers: AsyncGenerator[T], *, to_worker: bool = False) -> AsyncGenerator[T]:
         """Start ``answers`` when it is the owner's turn, and pass them on.
 
-        The turn ends with the first answer, so a caller that does not read cannot keep it."""
+        A caller that does not read cannot keep the turn: the later answers get as long as the first has taken."""
         async with aclosing(answers):
             turn = self._enqueue(_Queue(owner, to_worker))
             try:
                 await turn.granted.wait()
-                first = await anext(answers)
-                self._measure(turn)
-            except StopAsyncIteration:
-                return
+                async for answer in answers:
+                    if not turn.is_answered:
+                        self._answered(turn)
+                    yield answer
             finally:
                 self._end(turn)
-            yield first
-            async for answer in answers:
-                yield answer
 
     def _enqueue(self, queue: _Queue) -> _Turn:
         if (now := self._clock()) >= self._period_end:
@@ -107,7 +106,7 @@ class ReleaseTurns:
             self._running[queue.owner] += 1
             self._to_workers += queue.to_worker
             turn.began = self._clock()
-            turn.stall_timer = asyncio.get_running_loop().call_later(_STALLED_SECONDS, self._stop_counting, turn)
+            turn.timer = asyncio.get_running_loop().call_later(_STALLED_SECONDS, self._stop_counting, turn)
             turn.granted.set()
 
     def _has_room(self, queue: _Queue) -> bool:
@@ -121,19 +120,29 @@ class ReleaseTurns:
         others = (owner for peaks in (self._peaks, self._earlier_peaks) for owner in peaks if owner != queue.owner)
         return all(running < max(self._peaks[owner], self._earlier_peaks[owner]) for owner in others)
 
-    def _measure(self, turn: _Turn) -> None:
+    def _answered(self, turn: _Turn) -> None:
         seconds, kind = self._clock() - turn.began, turn.queue.to_worker
+        turn.is_answered = True
+        self._to_workers -= kind
         self._fastest[kind] = min(seconds, self._fastest.get(kind, math.inf))
         if seconds > _SLOW * self._fastest[kind]:
             self._spare = max(1.0, self._spare - 1)
         elif self._waiting and self._running.total() + 1 > self._spare:
             self._spare = min(_MAX_SPARE, self._spare + 0.5)
+        if turn.timer is None:
+            self._end(turn)
+        else:
+            turn.timer.cancel()
+            turn.timer = asyncio.get_running_loop().call_later(seconds, self._end, turn)
+            self._admit()
 
     def _end(self, turn: _Turn) -> None:
-        queue = turn.queue
+        if turn.is_over:
+            return
+        queue, turn.is_over = turn.queue, True
         _count_down(self._demand, queue.owner)
         if turn.granted.is_set():
-            self._to_workers -= queue.to_worker
+            self._to_workers -= queue.to_worker and not turn.is_answered
             self._stop_counting(turn)
             return
         self._waiting[queue].remove(turn)
@@ -141,9 +150,9 @@ class ReleaseTurns:
             del self._waiting[queue]
 
     def _stop_counting(self, turn: _Turn) -> None:
-        if turn.stall_timer is not None:
-            turn.stall_timer.cancel()
-            turn.stall_timer = None
+        if turn.timer is not None:
+            turn.timer.cancel()
+            turn.timer = None
             owner = turn.queue.owner
             _count_down(self._running, owner)
             has_quiet_other = any(self._demand[other] == 1 for other in self._running if other != owner)
