@@ -9,4 +9,5 @@
 - ``rekey``: replaces the key that encrypts the secrets
 - ``sealing``: the ways to unlock a keystore
 - ``token_cleanup``: deletes wrapping keys that a PKCS#11 token no longer needs
+- ``fencing_term``: the highest term that a coordinator has shown
 """

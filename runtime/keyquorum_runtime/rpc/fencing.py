@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
-from keyquorum_core.times import utc
+from keyquorum_core.times import moment
 
 TERM_DETAIL: Final = "term"
 """The detail of a custodian's refusal that has the higher term."""
@@ -30,7 +30,7 @@ class FencingTerm:
     tag: str = field(default="", compare=False)
 
     def encode(self) -> str:
-        return f"{self.number}:{self.id}:{self.began_at}:{self.host}:{self.tag}" if self.number else "0"
+        return ":".join(map(str, astuple(self))) if self.number else "0"
 
     @staticmethod
     def parse(text: str) -> FencingTerm:
@@ -47,7 +47,7 @@ class FencingTerm:
         """The error for a coordinator with a lower term, and for its callers."""
         return UnavailableError(
             Reason.UNAVAILABLE,
-            f"this coordinator was replaced: {self.host} took over at {utc(self.began_at)} UTC",
+            f"this coordinator was replaced: {self.host} took over at {moment(self.began_at)}",
             next_step="Use the coordinator on that host, and stop this one. If that coordinator is gone, this one's"
             " admin runs `keyquorum-coordinator take-over`",
             details={TERM_DETAIL: self.encode()},

@@ -9,4 +9,6 @@
 - ``replacement_coordinator``: begins the log of a coordinator that replaces a lost one
 - ``lost_log``: fetches the old log's changes from custodians, for a continuation
 - ``rejected_rosters``: enters a roster again that the log has only as a void change
+- ``own_term``: this coordinator's fencing term, and the takeover that raises it
+- ``takeover_request``: the file with which a command asks for a takeover
 """

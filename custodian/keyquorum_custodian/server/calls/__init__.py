@@ -3,7 +3,7 @@
 - ``services``: releases, ceremonies and status
 - ``release_stream``: answers the messages of a release stream
 - ``late_answers``: answers that later requests have overtaken
-- ``coordinators``: notices a restored coordinator beside a live one
+- ``coordinators``: refuses coordinators that were replaced
 - ``description``: describes the custodian to coordinators and to its admin
 - ``statements``: what this custodian signs about the ledger's changes
 - ``ledger_copies``: this custodian's checkpoint and copies of leaves, for coordinators that lost leaves
