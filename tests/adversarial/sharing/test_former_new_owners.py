@@ -310,7 +310,7 @@ def test_an_heirs_approval_names_the_grant_that_it_has_listed(scene, monkeypatch
     """A revocation of another id would end nothing."""
     scene.transfer()
     header, alice = scene.header, scene.committee.owner.identity.public
-    review = MagicMock(digest="read", data_sha256=header.digest)
+    review = MagicMock(digest="read", data_sha256=header.digest, code_digest="cd" * 32)
     review.__enter__.return_value = review
     review.manifest = peek_request(gate.signed(scene.committee)).document
     review.request = Mock(id="ab" * 16, sender="alice", sender_identity=alice, issued_at=START)
