@@ -262,6 +262,15 @@ def _coordinator() -> str:
     )
 
 
+def _fairness() -> str:
+    return _measured(
+        _row("a quiet owner's key request, alone", _get("fairness/alone_ms"), "ms"),
+        _row("the same beside a busy owner, relative to that", _get("fairness/ratio"), "", Target(2)),
+        _row("the busy owner's requests per second, alone", _get("fairness/busy_alone_per_second")),
+        _row("the same beside the quiet owner", _get("fairness/busy_beside_per_second")),
+    )
+
+
 def _growth() -> str:
     def cells(what: str, name: str, bound: float | None) -> Row:
         unit = name.rpartition("_")[2]
@@ -371,6 +380,7 @@ _PAGES = {
         _keys,
         _changes,
         _coordinator,
+        _fairness,
         _failover,
         _growth,
         _large_clusters,

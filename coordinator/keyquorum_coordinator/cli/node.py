@@ -176,7 +176,12 @@ def install(
 
 
 def _show(found: dict[str, Any]) -> None:
-    echo(printable(f"{found['state']}: {found['cause'] or 'everything can be released'}").replace("\n", " "))
+    from keyquorum_runtime.readiness.findings import NEEDS_OWNER
+
+    works = "everything can be released"
+    if any(finding["text"].startswith(NEEDS_OWNER) for finding in found["findings"]):
+        works += f", except what {NEEDS_OWNER}"
+    echo(printable(f"{found['state']}: {found['cause'] or works}").replace("\n", " "))
     echo(f"coordinator {found['name']} of {found['cluster']} at {found['address']}, version {found['version']}")
     for finding in found["findings"]:
         mark = "!" if finding["severity"] == "critical" else "·"

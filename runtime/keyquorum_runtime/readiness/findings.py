@@ -19,6 +19,8 @@ from keyquorum_runtime.readiness.verdicts import Prospect, ServedEpoch
 
 State = Literal["healthy", "degraded", "failing"]
 CLUSTER_STATES: Final[tuple[State, ...]] = ("healthy", "degraded", "failing")
+NEEDS_OWNER: Final = "needs its owner"
+"""How a finding begins if an item fails because of its owner."""
 
 _STORED: Final = ("data", "grant", "service")
 _SOON: Final = 14 * 86400
@@ -230,7 +232,7 @@ def readiness_findings(prospects: Sequence[Prospect], now: int) -> Iterator[Find
     yield from _stopped([use for use in prospects if not (use.needs_owner or _is_used_up(use, now))])
     of_owners = [prospect for prospect in prospects if prospect.needs_owner]
     for (cause, step), alike in _groups(of_owners, lambda use: (use.cause, use.next_step)):
-        yield Finding(False, _names(alike), f"needs its owner: {cause}. {step}".strip(), layer=Layer.USES)
+        yield Finding(False, _names(alike), f"{NEEDS_OWNER}: {cause}. {step}".strip(), layer=Layer.USES)
     of_key = {key.key_id: key.losses for key in prospects if key.kind == "key"}
     working = [prospect for prospect in prospects if prospect.works]
     weak = [use for use in working if use.kind in _STORED and use.losses < of_key.get(use.key_id, 0)]
