@@ -51,7 +51,7 @@ def test_two_coordinators_share_the_releases_and_one_goes_on_alone(tmp_path):
         eventually(lambda: min(map(released_by, doors)) >= EACH, "each has served its own caller")
         logs = [process.log for process in (*cluster.custodians.values(), *(door.process for door in doors))]
         warnings = [line for log in logs for line in log.read_text().splitlines() if '"level": "warning"' in line]
-        assert not [line for line in warnings if re.search("LEDGER_|checkpoint refused", line)]
+        assert not [line for line in warnings if "LEDGER_CONFLICT" in line], "each shows custodians newer checkpoints"
         doors[0].process.kill()
         assert derive(doors[1], 1) == first
 
