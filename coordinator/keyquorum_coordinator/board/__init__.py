@@ -5,5 +5,5 @@
 - ``moving``: another address before the first roster
 - ``service``: the board's listener
 - ``hosting``: runs the coordinator with the documents that the operators sign
-- ``newcomers``: tries to reach a custodian that waits for its admission.
+- ``newcomers``: tries to reach a custodian that waits for its admission
 """

@@ -15,5 +15,5 @@
 - ``errors``: errors as stored JSON, and the causes of a store's errors
 - ``change_table``: the contents of the ledger's changes
 - ``index``: how the database follows the ledger and the store
-- ``retries``: repeats a bucket's requests, and honours ``Retry-After``.
+- ``retries``: repeats a bucket's requests, and honours ``Retry-After``
 """

@@ -9,5 +9,5 @@
 - ``calls``: answers the calls to a running custodian
 - ``reachability``: the listener for coordinators, and their last call
 - ``tunnels``: connects to the coordinators, in place of an open port
-- ``waiting``: the port of a custodian that waits for its admission.
+- ``waiting``: the port of a custodian that waits for its admission
 """

@@ -19,7 +19,7 @@ See docs/guides/operator/inbox.md.
 - ``replaced_requests``: keeps the requests whose keys were replaced out of a plan
 - ``completion``: what must follow the signatures, such as the renewal of keys
 - ``coordinator_replacement``: admits the coordinator that replaces a lost one, and moves a profile to it
-- ``newcomers``: the check that the coordinator reaches the new custodians that a rule needs.
+- ``newcomers``: the check that the coordinator reaches the new custodians that a rule needs
 """
 
 from importlib import import_module

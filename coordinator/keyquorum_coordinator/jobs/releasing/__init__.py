@@ -3,5 +3,5 @@
 - ``releases``: passes custodians' answers to owners and workers
 - ``evidence``: keeps the evidence of every release, for audits
 - ``denials``: records denials in the ledger
-- ``turns``: admits releases in turn by owner.
+- ``turns``: admits releases in turn by owner
 """
