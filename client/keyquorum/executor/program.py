@@ -45,7 +45,7 @@ def run(content: bytes, *, is_last: bool = False, may_ask: bool = False) -> Any:
     Raises the call's exception, and those of :func:`comparison.compare`."""
     surroundings, offers, settings, snapshots, *invocation = pickle.loads(content)  # noqa: S301 - from the job's owner
     try:
-        environment.enter(surroundings, variables.load_part, variables.is_from_caller)
+        environment.take_over(surroundings, variables.load_part, variables.is_from_caller)
         for part in offers:
             comparison.compare(part, may_ask=may_ask)
         apply_settings(settings)
