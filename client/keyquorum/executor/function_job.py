@@ -60,9 +60,13 @@ class FunctionJob:
         return FunctionJob([packages] if isinstance(packages, str) else packages, allow_pickle, options)
 
     @property
-    def variables(self) -> frozenset[str]:
-        """The names of the environment variables that the options give the job."""
-        return frozenset((*(self.options.get("env") or ()), *(self.options.get("secrets") or ())))
+    def variables(self) -> dict[str, str | None]:
+        """The environment variables that the options give the job. SECRET. None stands for the path of a secret."""
+        given = JobSettings().amended({name: self.options.get(name) for name in ("env", "secrets")})
+        secrets = {
+            name: os.getenv(source) if isinstance(source, str) else None for name, source in given.secrets.items()
+        }
+        return {**given.options.env, **secrets}
 
     def selection(self, profile: Profile) -> SelectionRules:
         """The rules for the files of ``modules``."""

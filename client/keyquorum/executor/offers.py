@@ -7,7 +7,8 @@ job asks for those snapshots when it starts. A job with one call cannot ask, so 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from keyquorum.executor.inherited.comparison import Offer, Offers
@@ -19,6 +20,9 @@ from keyquorum.executor.project import Project
 _MAX_UNASKED: Final = 4 << 20
 _MAX_ASKED: Final = 1 << 30
 _SHORTEST_SECRET: Final = 6
+_LARGEST_ENVIRONMENT: Final = 1 << 20
+_SECRET_NAME: Final = re.compile(r"PASS|SECRET|TOKEN|CREDENTIAL|AUTH(?!OR)|_KEY|APIKEY|DSN|_UR[IL]$", re.I)
+_PUBLIC: Final = ("KEYQUORUM_KEY", "KEYQUORUM_CLASSIFICATION")
 
 
 class OfferedSnapshot(NamedTuple):
@@ -36,7 +40,8 @@ def offers_of(
     can_be_asked: bool,
 ) -> Offers:
     project, packages = values.project, set(modules)
-    secrets = _secrets_of(project)
+    private = _private_variables(project)
+    secrets = [value for name, value in private.items() if _SECRET_NAME.search(name) or project.mentions(name)]
     new = {address: value for address, value in values.offered.items() if address[0] in packages}
     offers = {address: Offer(value.fingerprint) for address, value in new.items()}
     unasked = {}
@@ -48,7 +53,7 @@ def offers_of(
             del offers[address]
         elif snapshot is None:
             continue
-        elif any(secret in piece for secret in secrets for piece in snapshot.pieces):
+        elif _contains(snapshot, secrets) or _copies_environment(snapshot, private):
             offers[address] = Offer(b"")  # a fingerprint would let someone test guesses
         else:
             offers[address] = Offer(value.fingerprint, snapshot.part, snapshot.identity, snapshot.reference)
@@ -59,10 +64,24 @@ def offers_of(
     return Offers(modules, project.names, project.roots, project.per_machine, offers, names, settings, unasked)
 
 
-def _secrets_of(project: Project) -> list[bytes]:
-    """The values that stay at home, of the environment variables that a module may have copied into its own."""
-    names = [
-        name for name, public in project.environment().at_home.items() if public is None and project.mentions(name)
-    ]
-    values = [os.fsencode(os.environ.get(name, "")) for name in names]
-    return [value for value in values if len(value) >= _SHORTEST_SECRET and not value.startswith(b"/")]
+def _private_variables(project: Project) -> dict[str, bytes]:
+    """The environment variables whose values neither the job's options nor the files of ``modules`` contain."""
+    return {
+        name: os.fsencode(value)
+        for name, value in os.environ.items()
+        if len(value) >= _SHORTEST_SECRET
+        and name not in _PUBLIC
+        and not (value.startswith("/") or value in project.given.values() or project.mentions(value))
+    }
+
+
+def _contains(snapshot: OfferedSnapshot, texts: Iterable[bytes]) -> bool:
+    return any(text in piece for text in texts for piece in snapshot.pieces)
+
+
+def _copies_environment(snapshot: OfferedSnapshot, private: dict[str, bytes]) -> bool:
+    """Whether it has a variable's name and its value, as ``dict(os.environ)`` does."""
+    if sum(map(len, snapshot.pieces)) > _LARGEST_ENVIRONMENT:
+        return False
+    content = b"".join(snapshot.pieces)
+    return any(value in content and os.fsencode(name) in content for name, value in private.items())

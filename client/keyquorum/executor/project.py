@@ -10,7 +10,7 @@ import inspect
 import os
 import sys
 import sysconfig
-from collections.abc import Collection, Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from importlib.machinery import SourceFileLoader, all_suffixes
@@ -38,11 +38,11 @@ class Project:
         self,
         modules: object = (),
         per_machine: Iterable[str] = (),
-        given: Collection[str] = (),
+        given: Mapping[str, str | None] | None = None,
         rules: SelectionRules | None = None,
     ) -> None:
         self.per_machine = check_per_machine(per_machine)
-        self._given = given
+        self.given = given or {}
         modules = check_modules(modules)
         paths = _paths_of(modules, replace(rules or SelectionRules(), follows_links=True))
         self.names = frozenset(module.__name__ for module in modules)
@@ -86,10 +86,11 @@ class Project:
         at_home = {
             name: value if self.mentions(name, value) else None
             for name, value in os.environ.items()
-            if not (name in self._given or name in self.per_machine or name.startswith("KEYQUORUM_"))
+            if not (name in self.given or name in self.per_machine or name.startswith("KEYQUORUM_"))
         }
-        is_own = "TZ" in self._given or "TZ" in self.per_machine
-        return CallerEnvironment(at_home, None if is_own else local_time_zone(), self.names)
+        is_own = "TZ" in self.given or "TZ" in self.per_machine
+        differing = frozenset(name for name, value in self.given.items() if value is None or value != os.getenv(name))
+        return CallerEnvironment(at_home, None if is_own else local_time_zone(), self.names, differing)
 
     def mentions(self, *texts: str) -> bool:
         """Whether one of the source files contains all these texts."""

@@ -60,6 +60,7 @@ class DrawnSamples:
                 raise StateError(
                     Reason.STATE,
                     "this call has repeated the random samples of another one, because both have copied one generator",
-                    next_step="Create the generator in the call or in the initializer, or give each call its own.",
+                    next_step="Create the generator in the call or in the initializer, or give each call its own."
+                    " If one of `modules` creates it without a seed, name it in `per_machine`.",
                 )
             self._calls[token] = call

@@ -12,11 +12,12 @@ import numpy as np
 import pytest
 
 from keyquorum.executor import program
-from keyquorum.executor.function_job import program_files
+from keyquorum.executor.function_job import FunctionJob, program_files
 from keyquorum.executor.project import Project
 from keyquorum.executor.snapshots import ValueSnapshots
 from keyquorum.executor.values import read_value
 from keyquorum_core.errors import MalformedError
+from keyquorum_core.job.manifest import Resources
 from tests.support.software import write
 
 SETTINGS = """
@@ -222,6 +223,72 @@ def test_a_modules_copy_of_the_environment_stays_at_home(load, run, monkeypatch)
     outcome = run(lab, lambda: lab.HEADERS)
     assert "LAB_TOKEN" in outcome.refusal
     assert b"hunter2" not in outcome.sent
+
+
+@pytest.mark.parametrize(
+    ("name", "source", "per_machine"),
+    [
+        ("LAB_OTHER", "dict(os.environ)", []),
+        ("LAB_TOKEN", "{name.lower(): value for name, value in os.environ.items()}.get('lab_token')", []),
+        ("LAB_OTHER", "os.getenv('LAB_OTHER')", ["LAB_OTHER"]),
+        ("KEYQUORUM_PASSPHRASE", "os.getenv('KEYQUORUM_PASSPHRASE')", []),
+    ],
+)
+def test_no_way_of_copying_the_environment_sends_it(load, run, monkeypatch, name, source, per_machine):
+    monkeypatch.setenv(name, "hunter2")
+    outcome = run(load(f"import os\nCOPY = {source}"), lambda: 1, per_machine)
+    assert "lab.COPY" in outcome.refusal
+    assert b"hunter2" not in outcome.sent
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "[value for name, value in os.environ.items() if name.startswith('LAB_')]",
+        "os.environ.copy().get('LAB_SHOCK')",
+        "collections.ChainMap({}, os.environ).get('LAB_SHOCK')",
+    ],
+)
+def test_a_loop_a_copy_or_a_library_does_not_hide_a_missing_variable(load, run, monkeypatch, source):
+    monkeypatch.setenv("LAB_SHOCK", "0.3")
+    lab = load(f"import collections, os\ndef read():\n return {source}\ndef child():\n return bool(dict(os.environ))")
+    assert "LAB_SHOCK" in run(lab, lab.read).refusal
+    assert run(lab, lab.child).value
+
+
+def test_the_callers_default_does_not_replace_what_the_option_env_has_set(load, run, monkeypatch):
+    lab = load("import os\nSHOCK = float(os.getenv('LAB_SHOCK', 0.1))\nSTEP = 1\ndef read():\n return SHOCK, STEP")
+    lab.STEP, env = 2, {"LAB_SHOCK": "0.3"}
+    assert "lab.SHOCK, lab.STEP. Pass per_machine=['LAB_SHOCK']" in run(lab, lab.read, env=env).refusal
+    assert run(lab, lab.read, ["LAB_SHOCK", "SHOCK"], env).value == (0.3, 2)
+    monkeypatch.setenv("LAB_SHOCK", "0.1")
+    assert run(lab, lab.read, env={"LAB_SHOCK": "0.1"}).value == (0.1, 2)
+
+
+def test_only_a_variable_that_the_job_gets_with_another_value_counts_as_differing(monkeypatch):
+    for name in ("LAB_SAME", "LAB_SOURCE", "LAB_TOKEN", "LAB_CHANGED"):
+        monkeypatch.setenv(name, "1")
+    secrets = {"LAB_TOKEN": {"env": "LAB_SOURCE"}, "LAB_FILE": {"file": "token"}}
+    options = {"env": {"LAB_SAME": "1", "LAB_CHANGED": "2"}, "secrets": secrets}
+    job = FunctionJob.read("job", (), False, options, Resources())
+    assert Project(given=job.variables).environment().differing == {"LAB_CHANGED", "LAB_FILE"}
+
+
+def test_a_module_keeps_the_jobs_output_folder(load, run, tmp_path):
+    lab = load("import os, pathlib\nMODEL = pathlib.Path(os.getenv('KEYQUORUM_OUTPUT', 'out'), 'model')")
+    assert run(lab, lambda: str(lab.MODEL)).value.startswith(f"{tmp_path}/job-")
+    lab.OTHER = 1
+    assert "KEYQUORUM_OUTPUT" in run(lab, lambda: 1).refusal
+
+
+def test_a_pool_and_a_temporary_folder_stay_the_jobs_own(load, run):
+    lab = load(
+        "import concurrent.futures as f, tempfile\nPOOL, TMP = f.ThreadPoolExecutor(), tempfile.TemporaryDirectory()"
+    )
+    with lab.POOL, lab.TMP as at_home:
+        lab.POOL.submit(int).result()
+        outcome = run(lab, lambda: lab.POOL.submit(str, lab.TMP.name).result())
+    assert (outcome.value != at_home, outcome.log) == (True, "")
 
 
 @pytest.mark.parametrize("zone", ["JST-9", "CET-1CEST,M3.5.0,M10.5.0/3", "America/New_York"])

@@ -51,6 +51,7 @@ class PartsWantedError(Exception):
     """The arguments are the numbers of the snapshots that the job needs."""
 
 
+_MOST_NAMES = 20
 _comparisons: dict[int, _Comparison] = {}
 _not_imported: set[str] = set()
 """The modules whose import has failed in this job, so that they were not compared."""
@@ -100,13 +101,27 @@ class _Comparison:
             if address[0] not in imported:
                 continue
             if fingerprint(value := _value_at(address), offers.packages, roots) != offer.fingerprint:
-                self._differing.append(address)
+                if not environment.is_path_of_job(value):
+                    self._differing.append(address)
             elif offer.part:
                 variables.adopt((address[:-1], address[-1]), offer.part, offer.identity, offer.reference, value)
         for name in imported:
             own = (address for address, _ in variables_of(sys.modules[name]) if len(address) == 2)
             only_here = (address for address in own if address not in offers.names)
             self._differing += [address for address in only_here if not is_listed(address, offers.per_machine)]
+        self._check_origin()
+
+    def _check_origin(self) -> None:
+        """The caller's value must not undo what the job's own environment has set."""
+        causes = sorted(environment.read_differing - self._offers.per_machine)
+        if self._failure or not (causes and self._differing):
+            return
+        names = sorted(set(map(name_of, self._differing)))
+        self._failure = SettingError(
+            f"your modules read {', '.join(causes)}, which the job has with another value, and these variables differ"
+            f" from yours: {', '.join(names[:_MOST_NAMES])}. Pass per_machine={causes!r}, and add each variable that"
+            " should keep the job's value"
+        )
 
     def _import(self, name: str) -> bool:
         """A module that the job cannot import matters only to the calls that use it, and these fail by themselves."""

@@ -13,7 +13,10 @@ import os
 import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterable, Iterator
+from concurrent.futures import Executor
 from pathlib import PurePath
+from tempfile import TemporaryDirectory
+from threading import Thread
 from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any
 
@@ -76,7 +79,7 @@ def fingerprint(value: object, packages: Collection[str], roots: Collection[str]
 
 
 class _Fingerprints(ValueDigests):
-    """A lock, a connection or a stream counts only by its type, because each process needs its own."""
+    """A lock, connection, stream, pool or temporary folder counts only by its type: each process needs its own."""
 
     def __init__(self, packages: Collection[str], roots: Collection[str]) -> None:
         super().__init__()
@@ -92,6 +95,8 @@ class _Fingerprints(ValueDigests):
             return self._hash(b"path", self.of(value.as_posix()))
         if issubclass(kind, io.IOBase) and kind not in (io.BytesIO, io.StringIO):
             return self._hash(b"stream")
+        if issubclass(kind, (Executor, Thread, TemporaryDirectory)):
+            return self._hash(b"of the process", self.of(kind))
         return super().of(value)
 
     def _hash(self, *parts: bytes) -> bytes:
