@@ -401,6 +401,8 @@ class Inbox:
                 value = kind.read(document.content)
                 if isinstance(value, Revocations):
                     check_dates(value, int(time.time()) + MAX_AHEAD)
+                if last is None or last.body != document.body:  # values that are in force can still be renewed
+                    _require_stated(value)
                 if last and isinstance(last.content, Bulletin) and last.digest != document.digest:
                     kind.follows(kind.read(last.content), value)
 
@@ -506,6 +508,14 @@ def _check_phrase(needed: dict[str, str], typed: str) -> None:
                 f"this list gives the name of {member} to other keys, and you did not type their fingerprint phrase",
                 next_step="Call this owner, and give their phrase with --words. If it differs, refuse the list.",
             )
+
+
+def _require_stated(value: object) -> None:
+    """An operator with an earlier release can propose reference values that this one refuses to write."""
+    from keyquorum_core.attestation.reference import ReferenceValues
+
+    if isinstance(value, ReferenceValues):
+        value.require_stated()
 
 
 def _ineffective(document: Document) -> list[str]:
