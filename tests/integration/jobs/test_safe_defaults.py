@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from tests.support.bed.cluster import connect, running_cluster, scene
 from tests.support.client_world import job_folder
 from tests.support.keys.earlier_quorums import bobs_profile, push, with_bob
@@ -21,6 +21,15 @@ async def test_a_grant_that_limits_neither_code_nor_output_must_say_so(scene, tm
         assert await alice.grants() == ()
         made = await alice.grant_create("d", to="bob", until="1d", unrestricted=True)
         assert [record.id for record in await alice.grants()] == [made.id]
+
+
+async def test_a_pattern_is_refused_in_the_images_of_a_grant_and_of_a_job(scene, tmp_path):
+    async with connect(scene) as alice:
+        await push(scene, alice, tmp_path)
+        with pytest.raises(MalformedError, match="the grant's images can never match"):
+            await alice.grant_create("d", to="bob", until="1d", unrestricted=True, images="worker-*")
+        with pytest.raises(MalformedError, match="worker_images can never match"):
+            await alice.submit(job_folder(tmp_path / "job"), worker_images="worker-*", **GIVEN)
 
 
 async def test_a_request_shows_no_ignored_file_and_its_grant_fits_a_private_manifest(scene, tmp_path):
