@@ -30,6 +30,7 @@ class OfferedSnapshot(NamedTuple):
     identity: int
     reference: tuple[int, int] | None
     pieces: Sequence[bytes | memoryview]
+    has_generator: bool
 
 
 def offers_of(
@@ -56,7 +57,9 @@ def offers_of(
         elif _contains(snapshot, secrets) or _copies_environment(snapshot, private):
             offers[address] = Offer(b"")  # a fingerprint would let someone test guesses
         else:
-            offers[address] = Offer(value.fingerprint, snapshot.part, snapshot.identity, snapshot.reference)
+            # Every job would start an equal generator of its own from the same seed, and no one would notice.
+            fingerprint = b"" if snapshot.has_generator else value.fingerprint
+            offers[address] = Offer(fingerprint, snapshot.part, snapshot.identity, snapshot.reference)
             if not can_be_asked:
                 unasked[snapshot.part] = b"".join(snapshot.pieces)
     names = frozenset(address for address in values.names if address[0] in packages and len(address) == 2)

@@ -84,6 +84,7 @@ class _Uses:
     """The modules that travel as objects, with all their variables."""
     imported: set[str] = field(default_factory=set)
     """The modules that the job has to import."""
+    has_generator: bool = False
 
     def add(self, other: _Uses) -> None:
         self.places |= other.places
@@ -131,6 +132,7 @@ class _Pickler(CallPickler):
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, self.generator_types) and len(reduced := value.__reduce__()) == 3:
+            self.uses.has_generator = True
             sent = reduced[2], token_of(value), isinstance(self, _SnapshotPickler)
             return *reduced[:2], sent, None, None, generators.restore
         if isinstance(value, CACHED) and is_sent_by_value(value.__module__):
@@ -338,7 +340,9 @@ class ValueSnapshots:
             return None
         root = variable.objects.get(id(variable.value))
         reference = None if root is None else (root.part.number, root.position)
-        return OfferedSnapshot(variable.part.number, variable.identity, reference, variable.part.pieces)
+        return OfferedSnapshot(
+            variable.part.number, variable.identity, reference, variable.part.pieces, uses.has_generator
+        )
 
     def _piece(self, data: Any) -> bytes | SentValue:
         view = pickle.PickleBuffer(data).raw()

@@ -14,9 +14,10 @@ import pytest
 from keyquorum.executor import program
 from keyquorum.executor.function_job import FunctionJob, program_files
 from keyquorum.executor.project import Project
+from keyquorum.executor.samples import DrawnSamples
 from keyquorum.executor.snapshots import ValueSnapshots
 from keyquorum.executor.values import read_value
-from keyquorum_core.errors import MalformedError
+from keyquorum_core.errors import MalformedError, StateError
 from keyquorum_core.job.manifest import Resources
 from tests.support.software import write
 
@@ -110,7 +111,12 @@ def run(tmp_path):
         if (folder / program.REFUSAL).exists():
             return SimpleNamespace(refusal=(folder / program.REFUSAL).read_text(), sent=call)
         assert done.returncode == 0, done.stderr
-        return SimpleNamespace(value=read_value((folder / program.VALUE).read_bytes()), log=done.stderr, sent=call)
+        return SimpleNamespace(
+            value=read_value((folder / program.VALUE).read_bytes()),
+            log=done.stderr,
+            sent=call,
+            drawn=(folder / program.DRAWN).read_bytes(),
+        )
 
     return run
 
@@ -184,6 +190,14 @@ def test_a_machines_own_value_is_listed_once(load, run):
 
     assert run(lab, are_own).value == [False] * 3
     assert run(lab, are_own, per_machine=["PID"]).value == [True] * 3
+
+
+def test_two_jobs_that_draw_from_a_modules_seeded_generator_are_noticed(load, run):
+    lab, samples = load("import random\nrng = random.Random(0)\ndef draw(): return rng.random()"), DrawnSamples()
+    samples.note(run(lab, lambda: 1).drawn, "draws nothing")
+    samples.note(run(lab, lab.draw).drawn, "first")
+    with pytest.raises(StateError, match="repeated the random samples"):
+        samples.note(run(lab, lab.draw).drawn, "second")
 
 
 READER = """
