@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -14,14 +15,18 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.backup import databases, folder
 from keyquorum_coordinator.backup.file import About, Entry, FileEntry, write_entries, write_key
 from keyquorum_coordinator.config import CoordinatorConfig
+from keyquorum_coordinator.ledger.restoring.own_term import replacement_in
+from keyquorum_coordinator.ledger.restoring.takeover_request import TakeoverRequest, requested_takeover
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.storage.database import ClockRow
 from keyquorum_coordinator.storage.engine import database_file, make_engine, transaction, writing
 from keyquorum_coordinator.storage.errors import cause_of
-from keyquorum_coordinator.storage.objects import open_objects
+from keyquorum_coordinator.storage.index.generations import term_of
+from keyquorum_coordinator.storage.objects import ObjectStorage, open_objects
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_runtime.disk.atomic import atomic_file
 from keyquorum_runtime.disk.files import local_folder
+from keyquorum_runtime.rpc.fencing import FencingTerm
 
 _CLOCK: Final = "backup"
 _NAMED_FILES: Final = (
@@ -50,11 +55,33 @@ def create_backup(config: CoordinatorConfig, out: Path, passphrase: str, now: in
         write_entries(write_key(sink, passphrase), sink, entries)
     warnings = list(_left_out(config))
     try:
-        folder.write_copy(config, open_objects(config.store_place), now)
+        store = open_objects(config.store_place)
+        if why := _why_not_own(config, store, now):
+            warnings.append(f"{why}, so this backup is outdated and the store was left alone. Back up the other one")
+        else:
+            folder.write_copy(config, store, now)
         note_backup(config, now)
     except (BaseError, OSError, KeyquorumError) as error:
         warnings.append(f"the backup is whole, but the store or the database takes no writes: {cause_of(error)}")
     return Made(about, out.stat().st_size, tuple(warnings))
+
+
+def _why_not_own(config: CoordinatorConfig, store: ObjectStorage, now: int) -> str:
+    """Why the store is another coordinator's, or an empty string. A restore would prefer this one's outdated files."""
+    if requested_takeover(config.directory) is TakeoverRequest.DECLINED:
+        return "this restored coordinator stands by for another"
+    signer = load_log_key(config.path(config.log_key))
+    newer = replacement_in(store, config.directory, signer, now, partial(_term_in_database, config))
+    return "" if newer is None else newer.refusal().message
+
+
+def _term_in_database(config: CoordinatorConfig) -> FencingTerm:
+    engine = make_engine(config.database_url)
+    try:
+        exists = (file := database_file(engine)) is None or file.exists()
+        return transaction(engine, term_of) if exists else FencingTerm()
+    finally:
+        engine.dispose()
 
 
 def note_backup(config: CoordinatorConfig, made_at: int) -> None:

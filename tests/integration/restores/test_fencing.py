@@ -6,6 +6,7 @@ import socket
 import pytest
 from typer.testing import CliRunner
 
+from keyquorum_coordinator.backup.create import create_backup
 from keyquorum_coordinator.cli import app
 from keyquorum_coordinator.storage.index.generations import generation_of
 from keyquorum_core.errors import UnavailableError
@@ -87,6 +88,21 @@ async def test_the_later_of_two_restores_wins_although_a_custodian_and_its_job_d
     async with second.coordinator() as running:
         await running.server.catching_up.wait()
         await second.release(running)
+
+
+async def test_a_replaced_coordinators_backup_leaves_the_store_alone(original, tmp_path):
+    copy = restored_copy(original, tmp_path / "copy")
+    async with copy.coordinator():
+        pass
+    before = stored_files(original)
+    made = create_backup(original.config, tmp_path / "nightly", "correct horse", 2000)
+    assert any(TOOK_OVER in warning for warning in made.warnings)
+    assert stored_files(original) == before
+
+    (copy.config.directory / ".term").unlink()  # the database has it too
+    made = create_backup(copy.config, tmp_path / "new", "correct horse", 2000)
+    assert not any("store" in warning.split() for warning in made.warnings)
+    assert stored_files(original) != before
 
 
 async def test_a_term_that_a_custodian_or_the_store_has_invented_stops_nothing(original, tmp_path):

@@ -63,14 +63,14 @@ class OwnTerm:
         self._database = database
         self._store = store
         self._clock = clock
-        self._key = hmac.digest(b"".join(signer.seeds()), b"keyquorum/v1/fencing-term", "sha256")
+        self._key = _key_of(signer)
         self._reported = FencingTerm()
         self._in_store = FencingTerm()
         self._store_read_at = -math.inf
         self.request = requested_takeover(directory)
         self.on_change: Callable[[FencingTerm], None] = lambda term: None
-        in_folder = self._read_file()
-        self.held = self._tagged(database.run_write(partial(keep_term, in_folder)))
+        in_folder = _term_in_folder(directory)
+        self.held = _tagged(self._key, database.run_write(partial(keep_term, in_folder)))
         if self.held > in_folder:
             self._write_file(self.held)
 
@@ -85,7 +85,7 @@ class OwnTerm:
             term = FencingTerm.parse(text)
         except MalformedError:
             return False
-        if term > self.held and not self._is_genuine(term):
+        if term > self.held and not _is_genuine(self._key, term):
             return False
         self._reported = max(self._reported, term)
         return True
@@ -116,7 +116,7 @@ class OwnTerm:
                 next_step="Replace the coordinator; see docs/guides/incidents/coordinator-compromise.md",
             )
         host = re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname())[:253] or "unknown"
-        term = self._tagged(FencingTerm(number, secrets.token_hex(8), int(now), host))
+        term = _tagged(self._key, FencingTerm(number, secrets.token_hex(8), int(now), host))
         await self._hold(await self._database.write(partial(keep_term, term)))
         forget_takeover(self._directory)
         self.request = None
@@ -144,13 +144,7 @@ class OwnTerm:
             raise newer.refusal()
 
     def _read_store(self) -> FencingTerm:
-        try:
-            term = FencingTerm.parse(self._store.get(_OBJECT, 0, _MAX_BYTES).decode("ascii", "replace"))
-        except (FileNotFoundError, MalformedError):
-            return FencingTerm()
-        # A replacement has other keys, so its tag cannot be checked. An absurd number must not block every takeover.
-        if not self._is_genuine(term) and term.number > generation_at(self._clock() + _CLOCK_ERROR):
-            return FencingTerm()
+        term = _term_in_store(self._store, self._key, self._clock())
         self._in_store = max(self._in_store, term)
         return term
 
@@ -162,25 +156,51 @@ class OwnTerm:
                 await stored(call)
 
     async def _hold(self, term: FencingTerm) -> None:
-        term = self._tagged(term)
+        term = _tagged(self._key, term)
         await asyncio.to_thread(self._write_file, term)
         self.held = term
         self._store_read_at = -math.inf
         self.on_change(term)
 
-    def _tagged(self, term: FencingTerm) -> FencingTerm:
-        """With the tag of the present key, because a successor ledger continues in the same term."""
-        message = replace(term, tag="").encode().encode()
-        return replace(term, tag=hmac.digest(self._key, message, "sha256")[:16].hex())
-
-    def _is_genuine(self, term: FencingTerm) -> bool:
-        return hmac.compare_digest(term.tag, self._tagged(term).tag)
-
-    def _read_file(self) -> FencingTerm:
-        file = self._directory / _FILE
-        if not file.exists():
-            return FencingTerm()
-        return FencingTerm.parse(read_bytes(file, "the fencing term", _MAX_BYTES).decode("ascii", "replace"))
-
     def _write_file(self, term: FencingTerm) -> None:
         replace_file(self._directory / _FILE, term.encode().encode())
+
+
+def replacement_in(
+    store: ObjectStorage, directory: Path, signer: LogSigner, now: float, in_database: Callable[[], FencingTerm]
+) -> FencingTerm | None:
+    """For commands: the store's term, if it has replaced this folder's coordinator. Raises the store's errors."""
+    term = _term_in_store(store, _key_of(signer), now)
+    return term if term > _term_in_folder(directory) and term > in_database() else None
+
+
+def _term_in_store(store: ObjectStorage, key: bytes, now: float) -> FencingTerm:
+    try:
+        term = FencingTerm.parse(store.get(_OBJECT, 0, _MAX_BYTES).decode("ascii", "replace"))
+    except (FileNotFoundError, MalformedError):
+        return FencingTerm()
+    # A replacement has other keys, so its tag cannot be checked. An absurd number must not block every takeover.
+    if not _is_genuine(key, term) and term.number > generation_at(now + _CLOCK_ERROR):
+        return FencingTerm()
+    return term
+
+
+def _term_in_folder(directory: Path) -> FencingTerm:
+    file = directory / _FILE
+    if not file.exists():
+        return FencingTerm()
+    return FencingTerm.parse(read_bytes(file, "the fencing term", _MAX_BYTES).decode("ascii", "replace"))
+
+
+def _key_of(signer: LogSigner) -> bytes:
+    return hmac.digest(b"".join(signer.seeds()), b"keyquorum/v1/fencing-term", "sha256")
+
+
+def _tagged(key: bytes, term: FencingTerm) -> FencingTerm:
+    """With the tag of the present key, because a successor ledger continues in the same term."""
+    message = replace(term, tag="").encode().encode()
+    return replace(term, tag=hmac.digest(key, message, "sha256")[:16].hex())
+
+
+def _is_genuine(key: bytes, term: FencingTerm) -> bool:
+    return hmac.compare_digest(term.tag, _tagged(key, term).tag)
