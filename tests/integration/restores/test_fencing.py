@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from dataclasses import replace
 
 import pytest
 from typer.testing import CliRunner
@@ -10,6 +11,7 @@ from keyquorum_coordinator.backup.create import create_backup
 from keyquorum_coordinator.cli import app
 from keyquorum_coordinator.storage.index.generations import generation_of
 from keyquorum_core.errors import UnavailableError
+from keyquorum_core.ledger.tiles import TILE_WIDTH
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.fencing import FencingTerm
 from tests.support.restores.copies import job_states, restored_copy, stored_files, submit_and_cancel
@@ -103,6 +105,16 @@ async def test_a_replaced_coordinators_backup_leaves_the_store_alone(original, t
     made = create_backup(copy.config, tmp_path / "new", "correct horse", 2000)
     assert not any("store" in warning.split() for warning in made.warnings)
     assert stored_files(original) != before
+
+
+async def test_tiles_in_the_coordinators_folder_are_written_while_the_store_fails(original, tmp_path):
+    store = (original.config.directory / "artifacts").rename(tmp_path / "store")
+    (store / "term").symlink_to("term")  # each read fails
+    original.config = replace(original.config, store=str(store))
+    async with original.coordinator() as running:
+        await original.add(running, TILE_WIDTH)
+        await eventually(lambda: any((original.config.directory / "ledger/tile").rglob("000")))
+        assert not running.server.sequencer.tiles_problem
 
 
 async def test_a_term_that_a_custodian_or_the_store_has_invented_stops_nothing(original, tmp_path):

@@ -54,7 +54,7 @@ _log = logger()
 
 
 class OwnTerm:
-    """Loads the term, which blocks. :meth:`check_store` is for any thread, and the rest for the event loop."""
+    """Loads the term, which blocks. The checks before a write are for any thread, and the rest for the event loop."""
 
     def __init__(
         self, directory: Path, database: Database, store: ObjectStorage, signer: LogSigner, clock: Callable[[], float]
@@ -140,6 +140,10 @@ class OwnTerm:
                     self._store_read_at = -math.inf
                     raise
             self._store_read_at = now
+        self.require_not_replaced()
+
+    def require_not_replaced(self) -> None:
+        """Raises if a takeover is known already. It does not ask the store."""
         if (newer := self.replaced_by) is not None:
             raise newer.refusal()
 
