@@ -22,6 +22,8 @@ from keyquorum_custodian.keystore.store import Keystore
 
 KEPT_SECONDS: Final = 3600 + 600
 _PAGE: Final = 500
+_SHORTEST_PAUSE: Final = 300.0
+_LONGEST_PAUSE: Final = 3600.0
 _EPOCH: Final = re.compile(rb'"epoch":[0-9]+|"key_id":"[^"]*"')
 _ROWS: Final = (
     "SELECT number, released_at, needed_seconds, owner, policy_sha256, leaf FROM releases WHERE number > ?"
@@ -47,6 +49,13 @@ def prune_releases(keystore: Keystore, committed_at: int) -> Iterator[None]:
         after = number(rows[-1][0])
         yield
     keystore.shrink()
+
+
+def pause_after(seconds: float) -> float:
+    """How long to wait after a pass that took so long.
+
+    Each pass reads all records that stay. For 30 days after an upgrade from release 0.5, these can be millions."""
+    return min(max(_SHORTEST_PAUSE, 20 * seconds), _LONGEST_PAUSE)
 
 
 def _needed(seconds: object, leaf: bytes) -> int:

@@ -31,7 +31,7 @@ from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
 from keyquorum_custodian.metrics import CustodianMetrics
 from keyquorum_custodian.node import CustodianNode, assemble, load_roster
 from keyquorum_custodian.offload import WorkThread
-from keyquorum_custodian.release.pruning import prune_releases
+from keyquorum_custodian.release.pruning import pause_after, prune_releases
 from keyquorum_custodian.server.calls.advice import AdviceService
 from keyquorum_custodian.server.calls.collateral import CollateralStoreService
 from keyquorum_custodian.server.calls.data_notices import DataNoticeStoreService
@@ -89,7 +89,6 @@ from keyquorum_protos.v1.custodian_pb2 import NewestBackup
 
 _FLUSH_SECONDS = 1.0
 _PREPARE_SECONDS = 10.0
-_PRUNE_SECONDS = 300.0
 _TEST_SECONDS = 5.0
 _LOCK_ANSWER_SECONDS = 1.0
 
@@ -251,10 +250,11 @@ class CustodianServer:
     async def _prune(self) -> None:
         node = self._node
         while True:
+            began = time.monotonic()
             with self._reported("pruning the records of releases"):
                 for _ in prune_releases(node.keystore, min(node.witness.decided_at, int(node.clock()))):
                     await asyncio.sleep(0)
-            await asyncio.sleep(_PRUNE_SECONDS)
+            await asyncio.sleep(pause_after(time.monotonic() - began))
 
     async def _flush(self) -> None:
         description = CustodianDescriber(self._node)

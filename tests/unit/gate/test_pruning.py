@@ -12,7 +12,7 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.release.key_request import job_request, peek_request
 from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF
 from keyquorum_custodian.keystore.store import StoredRelease
-from keyquorum_custodian.release.pruning import KEPT_SECONDS
+from keyquorum_custodian.release.pruning import KEPT_SECONDS, pause_after
 from keyquorum_custodian.server.calls.data_notices import DataNoticeStoreService
 from keyquorum_custodian.server.calls.subjects import subjects
 from keyquorum_protos.v1.data_notices_pb2 import ListDependentsRequest
@@ -48,6 +48,10 @@ async def test_old_releases_take_no_space_and_each_owners_last_use_stays(committ
     assert node.keystore.path.stat().st_size - empty < 5000
     listed = await DataNoticeStoreService(node).List(ListDependentsRequest(key_id="key-1", epoch=1, users=True), None)
     assert {(user.owner, user.last_at) for user in listed.users} == {("owner-0", start + 49), ("owner-1", start + 49)}
+
+
+def test_slow_passes_take_a_small_part_of_the_time_and_still_come_every_hour():
+    assert [pause_after(seconds) for seconds in (0.1, 60, 1000)] == [300, 1200, 3600]
 
 
 def test_a_pruned_release_cannot_be_replayed_and_the_last_hour_still_counts(committee):
