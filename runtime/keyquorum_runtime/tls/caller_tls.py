@@ -144,8 +144,10 @@ class CallerTls:
         self.channel.move(self._connector(*options), self._roots)
 
     def own_channel(self) -> FollowingChannel:
-        """Another channel, with a new connection. The caller closes it."""
-        made = FollowingChannel(self._connector(*OWN_CONNECTION), self._files, self._roots)
+        """Another channel, with a new connection. The caller closes it.
+
+        It outlasts a short stall, because an executor's running call is lost with its connection."""
+        made = FollowingChannel(connector(*self._choice.present, *OWN_CONNECTION), self._files, self._roots)
         made.metadata = self.channel.metadata
         return made
 
