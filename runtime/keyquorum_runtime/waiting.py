@@ -19,11 +19,19 @@ async def set_within(event: asyncio.Event, seconds: float | None) -> bool:
         return False
 
 
+async def outcome_of[T](task: asyncio.Future[T]) -> T:
+    """Await a task. If the caller is cancelled, the task goes on, and its error is ignored.
+
+    Since Python 3.14, :func:`asyncio.shield` would log that error as unexpected."""
+    if not task.done():
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        await asyncio.wait([task])
+    return task.result()
+
+
 async def to_the_end[T](work: Coroutine[Any, Any, T]) -> T:
     """Await ``work``. If the caller is cancelled, the work goes on, and its error is ignored."""
-    task = asyncio.create_task(work)
-    task.add_done_callback(lambda done: done.cancelled() or done.exception())
-    return await asyncio.shield(task)
+    return await outcome_of(asyncio.create_task(work))
 
 
 async def end_tasks(tasks: Iterable[asyncio.Future[Any]]) -> None:

@@ -36,7 +36,7 @@ from keyquorum_runtime.rpc.errors import from_rpc_error, from_status
 from keyquorum_runtime.rpc.fencing import TERM_DETAIL
 from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.waiting import end_tasks, set_within
+from keyquorum_runtime.waiting import end_tasks, outcome_of, set_within
 
 if TYPE_CHECKING:
     from keyquorum_protos.v1.custodian_pb2_grpc import CeremoniesAsyncStub, CustodianAsyncStub
@@ -454,7 +454,7 @@ class CustodianLink:
         :class:`KeyquorumError`."""
         if self._probing is None or self._probing.done():
             self._probing = self._spawn(self._probe())
-        await asyncio.shield(self._probing)
+        await outcome_of(self._probing)
 
     async def _probe(self) -> None:
         stub = self.stub

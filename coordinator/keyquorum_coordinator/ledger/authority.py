@@ -35,6 +35,7 @@ from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import Duty, monitored
+from keyquorum_runtime.waiting import outcome_of
 
 FOLLOWING: Final = Duty("following the ledger", essential=True)
 _POSITION: Final = "ledger"
@@ -174,7 +175,7 @@ class Authority:
                     await self._changes.rosters_entered.wait()
                     size = self._sequencer.latest.checkpoint.size
                 while self._is_behind(size):
-                    if not await asyncio.shield(self._follower()):
+                    if not await outcome_of(self._follower()):
                         if not sure:
                             return
                         await asyncio.sleep(_FETCH_PAUSE / 4)

@@ -1,12 +1,13 @@
 """A task ends when it is cancelled, whatever else happens at that moment."""
 
 import asyncio
+import gc
 from contextlib import suppress
 
 import pytest
 
 from keyquorum_runtime import waiting
-from keyquorum_runtime.waiting import end_tasks, meanwhile, set_within
+from keyquorum_runtime.waiting import end_tasks, meanwhile, set_within, to_the_end
 
 
 async def test_a_wait_says_whether_the_event_came():
@@ -71,3 +72,23 @@ async def test_the_error_of_work_beside_a_block_is_raised_only_where_it_is_await
         with pytest.raises(KeyError):
             await awaited
     assert ignored.done()
+
+
+async def test_work_outlasts_its_caller_and_its_later_error_is_not_reported():
+    reported, resumed, failed = [], asyncio.Event(), asyncio.Event()
+    asyncio.get_running_loop().set_exception_handler(lambda loop, context: reported.append(context))
+
+    async def fail_later():
+        await resumed.wait()
+        failed.set()
+        raise OSError("the database is unreachable")
+
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(to_the_end(fail_later()), 0.01)
+    resumed.set()
+    assert await set_within(failed, 5)
+    await asyncio.sleep(0.01)
+    gc.collect()
+    assert not reported
+    with pytest.raises(OSError, match="unreachable"):
+        await to_the_end(fail_later())
