@@ -141,6 +141,7 @@ def create(
     custodians: Sequence[tuple[str, str]] = CUSTODIANS,
     quorum: Mapping[str, object] = QUORUM,
     without_port: Collection[str] = (),
+    hosts: Mapping[str, str] | None = None,
     step: Callable[[str], None] = lambda text: None,
     workers: int = 1,
     temporary: bool = False,
@@ -148,8 +149,8 @@ def create(
 ) -> Layout:
     """Creates a cluster in ``root`` and calls ``step`` with a text for each step.
 
-    The custodians in ``without_port`` connect to the coordinator themselves. In a ``temporary`` cluster, Argon2id has
-    its lowest cost. All passphrases have 192 random bits.
+    The custodians in ``without_port`` connect to the coordinator themselves. Those in ``hosts`` listen at that address
+    instead of loopback. In a ``temporary`` cluster, Argon2id has its lowest cost. All passphrases have 192 random bits.
 
     Raises :class:`StateError` (``EXISTS``) if ``root`` is not empty.
     """
@@ -171,7 +172,10 @@ def create(
         for index, (name, jurisdiction) in enumerate(layout.custodians):
             own_ports = ports[3 * index : 3 * index + 3]
             connect_to = coordinator[0] if name in without_port else 0
-            _init_custodian(layout, name, jurisdiction, own_ports, connect_to=connect_to, temporary=temporary)
+            host = (hosts or {}).get(name, "127.0.0.1")
+            _init_custodian(
+                layout, name, jurisdiction, own_ports, host=host, connect_to=connect_to, temporary=temporary
+            )
         _init_coordinator(layout, coordinator, now)
         step("an operator signs the roster of custodians, with their quorum rule")
         operator = _create_people(layout, temporary=temporary)
@@ -319,18 +323,25 @@ def _write(path: Path, data: bytes) -> None:
 
 
 def _init_custodian(
-    layout: Layout, name: str, jurisdiction: str, ports: Sequence[int], *, temporary: bool, connect_to: int = 0
+    layout: Layout,
+    name: str,
+    jurisdiction: str,
+    ports: Sequence[int],
+    *,
+    temporary: bool,
+    host: str = "127.0.0.1",
+    connect_to: int = 0,
 ) -> None:
     from keyquorum_custodian.config import CustodianConfig
     from keyquorum_custodian.enrolment import initialise
 
-    listen, admin, metrics = (f"127.0.0.1:{port}" for port in ports)
+    admin, metrics = (f"127.0.0.1:{port}" for port in ports[1:])
     config = CustodianConfig(
         directory=layout.custodian(name),
         id=name,
         jurisdiction=jurisdiction,
         cluster=CLUSTER,
-        listen="" if connect_to else listen,
+        listen="" if connect_to else f"{host}:{ports[0]}",
         admin_listen=admin,
         metrics_listen=metrics,
         connect_to=(f"127.0.0.1:{connect_to}",) if connect_to else (),

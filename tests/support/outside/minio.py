@@ -10,11 +10,12 @@ SECRET = "testsecret123testsecret123"
 
 
 @contextmanager
-def minio(folder, port, started=lambda process: None):
-    """Yields the variables for its clients. ``started`` gets the server's process."""
+def minio(folder, port, started=lambda process: None, host="127.0.0.1"):
+    """Yields the variables for its clients. ``started`` gets the server's process. Another ``host`` must be an address
+    in the test's own network namespace."""
     settings = {"MINIO_ROOT_USER": "testkey", "MINIO_ROOT_PASSWORD": SECRET}
     off = dict.fromkeys(("MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"), "off")
-    address = f"127.0.0.1:{port}"
+    address = f"{host}:{port}"
 
     def ready():
         try:

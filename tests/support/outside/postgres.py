@@ -25,7 +25,7 @@ import pytest
 
 from keyquorum_runtime.listeners.ports import choose_port
 
-__all__ = ["Pair", "Postgres", "Wire", "bouncer", "pair", "postgres"]
+__all__ = ["Pair", "Postgres", "Server", "Wire", "bouncer", "pair", "postgres"]
 
 _READY_SECONDS = 30.0
 
@@ -208,31 +208,44 @@ def bouncer(server: Postgres, mode: str) -> Iterator[int]:
         shutil.rmtree(folder, ignore_errors=True)
 
 
+class Server(Postgres):
+    """A server that the test can start again after a crash."""
+
+    process: subprocess.Popen[bytes]
+
+    def __init__(self, folder: Path, hosts: str, as_user: list[str]) -> None:
+        super().__init__(choose_port())
+        self._folder = folder
+        place = ("-D", folder / "data", "-h", hosts, "-p", str(self.port), "-k", "", "-F")
+        self._command = [*as_user, _programs() / "postgres", *place]
+
+    def launch(self) -> None:
+        with (self._folder / "log").open("ab") as log:
+            self.process = subprocess.Popen(
+                self._command, cwd=self._folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
+
+    def wait_ready(self) -> None:
+        _wait(self, self.process, self._folder / "log")
+
+
 @contextlib.contextmanager
-def postgres(address: str = "") -> Iterator[Postgres]:
+def postgres(address: str = "") -> Iterator[Server]:
     """With an ``address`` in the test's own network namespace, it also listens there, and asks for a password."""
-    programs = _programs()
     folder = Path(tempfile.mkdtemp(prefix="kq-pg-", dir="/dev/shm" if Path("/dev/shm").is_dir() else None))
     try:
-        data, as_user = folder / "data", _unprivileged(folder)
-        options: dict[str, object] = {"cwd": folder, "stdin": subprocess.DEVNULL}
-        _copy_initialised(data)
+        server = Server(folder, f"127.0.0.1,{address}".rstrip(","), _unprivileged(folder))
+        _copy_initialised(folder / "data")
         if address:
-            with (data / "pg_hba.conf").open("a") as rules:
+            with (folder / "data" / "pg_hba.conf").open("a") as rules:
                 rules.write("host all all all scram-sha-256\n")
-        port, hosts = choose_port(), f"127.0.0.1,{address}".rstrip(",")
-        with (folder / "log").open("wb") as log:
-            server = subprocess.Popen(
-                [*as_user, programs / "postgres", "-D", data, "-h", hosts, "-p", str(port), "-k", "", "-F"],
-                stdout=log, stderr=log, **options,
-            )  # type: ignore[call-overload]  # fmt: skip
+        server.launch()
         try:
-            running = Postgres(port)
-            _wait(running, server, folder / "log")
-            yield running
+            server.wait_ready()
+            yield server
         finally:
-            server.send_signal(signal.SIGINT)  # end sessions, then end
-            server.wait(30)
+            server.process.send_signal(signal.SIGINT)  # end sessions, then end
+            server.process.wait(30)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
 
