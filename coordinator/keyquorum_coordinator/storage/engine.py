@@ -28,6 +28,8 @@ _LOCK_SECONDS: Final = 8
 _STATEMENT_SECONDS: Final = 12
 _IDLE_SECONDS: Final = 20
 """How long a transaction may do nothing. PostgreSQL then ends it, so that its locks don't outlive a lost machine."""
+_IDLE_WRITER_SECONDS: Final = 5
+"""The same for one that writes. Other coordinators wait for its locks, so it must end before their waiting does."""
 _ANSWER_SECONDS: Final = 15
 """How long to wait for PostgreSQL itself. It reports the limits above before that, unless it hangs."""
 _LOOK_UP_SECONDS: Final = 5.0
@@ -193,7 +195,7 @@ def first_statements(options: Mapping[str, Any]) -> str:
     limits = {
         "statement_timeout": _STATEMENT_SECONDS,
         "lock_timeout": _LOCK_SECONDS,
-        "idle_in_transaction_session_timeout": _IDLE_SECONDS,
+        "idle_in_transaction_session_timeout": _IDLE_WRITER_SECONDS if options.get(_WRITE) else _IDLE_SECONDS,
     }
     settings = [f"set_config('{name}', '{0 if patient else seconds}s', true)" for name, seconds in limits.items()]
     text = f"SELECT pg_postmaster_start_time()::text, {', '.join(settings)}"

@@ -86,6 +86,18 @@ async def test_connections_that_the_server_closed_are_replaced(server: Postgres,
     assert (await scene.jobs.cancel(JOB.job_id, "why\0not")).state == "cancelled"
 
 
+async def test_a_coordinator_that_freezes_during_a_write_fails_no_write_of_another(scene: Scene) -> None:
+    has_lock, thawed = threading.Event(), threading.Event()
+    frozen = asyncio.create_task(scene.database.write(lambda session: (has_lock.set(), thawed.wait(60))))
+    await asyncio.to_thread(has_lock.wait, 60)
+    try:
+        assert (await JobStore(scene.direct).submit(JOB, lambda session: None)).state == "submitted"
+    finally:
+        thawed.set()
+        (lost,) = await asyncio.gather(frozen, return_exceptions=True)
+    assert isinstance(lost, UnavailableError)
+
+
 async def test_a_single_query_has_the_limits_and_quotes_its_values(scene: Scene) -> None:
     text = "it's ? %s \\'; SELECT 1; --"
     query = "SELECT current_setting('statement_timeout'), ?::text, ?::bytea"
