@@ -13,7 +13,7 @@ from keyquorum.secrets.epochs import SecretEpochs
 from keyquorum.sharing.teams.methods import TeamMethods
 from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, UnavailableError
 from tests.support.logs.reads_in_a_fork import fork, run, witnessed
 from tests.support.rights.sessions import client
 from tests.support.rights.teams import own
@@ -96,7 +96,9 @@ def test_the_status_names_who_does_not_confirm_an_end(tmp_path):
 def test_a_data_sets_name_comes_with_a_warning(own, caplog):
     committee, liar = witnessed(own)
     fork(committee, liar)
-    run(liar.listing(own.hospital).name(header := own.sealed(name="new")))
+    header = own.sealed(name="new")
+    with pytest.raises(UnavailableError, match="not committed yet"):
+        run(liar.listing(own.hospital).name(header))
     run(require_meant(liar.session(own.hospital), header))
     assert "may never take effect (data-set hospital/new)" in caplog.text
 

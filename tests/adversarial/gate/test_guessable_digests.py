@@ -35,7 +35,7 @@ epsilon = 0.1
 class Subjects:
     """A client that returns the subjects of the manifest instead of a job."""
 
-    profile = SimpleNamespace(roster=SimpleNamespace(cluster_id="any"))
+    profile = SimpleNamespace(roster=SimpleNamespace(cluster_id="any"), owner=None, operator=None, state_dir=None)
     _run = staticmethod(asyncio.run)
 
     @property
