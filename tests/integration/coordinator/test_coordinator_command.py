@@ -164,7 +164,7 @@ async def test_serve_announces_itself_logs_json_and_status_reaches_it(tmp_path: 
     assert {each["custodian"] for each in json.loads(out)["custodians"]} == set(committee.custodians)
     assert await process.terminate() == 0
     log = [json.loads(line) for line in (config.directory / "stderr.log").read_text().splitlines()]
-    background = "ledger.", "bulletin.", "maintenance."
+    background = "ledger.", "bulletin.", "maintenance.", "coordinator.ready"
     events = [line["event"] for line in log if not line["event"].startswith(background)]
     assert events == ["serving", "certificate.ends", "stopping", "stopped"], "this roster ends within 60 days"
     code, out, _ = await asyncio.to_thread(run, "status", "--dir", str(config.directory), "--json")
