@@ -6,6 +6,7 @@ import asyncio
 import threading
 import time
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,8 +14,10 @@ from sqlalchemy import event
 
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.ledger.outbox import release_id
 from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
+from keyquorum_coordinator.ledger.stores.entry_store import EntryStore
 from keyquorum_coordinator.storage import engine as engines
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
@@ -96,6 +99,15 @@ async def test_a_coordinator_that_freezes_during_a_write_fails_no_write_of_anoth
         thawed.set()
         (lost,) = await asyncio.gather(frozen, return_exceptions=True)
     assert isinstance(lost, UnavailableError)
+
+
+def test_the_ids_of_old_releases_expire(server: Postgres) -> None:
+    with closing(EntryStore(server.database(), "demo/ledger")) as store:
+        store.create()
+        names = release_id(b"old"), bytes(32)
+        store.append(0, 0, [(name, b"leaf") for name in names])
+        store.retire(0, 69_632, {})
+        assert list(map(store.number_of, names)) == [None, 1]
 
 
 async def test_a_single_query_has_the_limits_and_quotes_its_values(scene: Scene) -> None:
