@@ -2,7 +2,7 @@
 
 Every call of this library can be repeated safely: submissions, commits and uploads are identified by the job's digest,
 ceremonies by their id. So a call is repeated if the connection fails, and if the coordinator says that it is stopping,
-busy or not ready. While the coordinator is away, the profile is read again, because it may name a replacement by now.
+busy or not ready. While the coordinator is offline, the profile is read again, because it may name a replacement.
 
 Every answer is :class:`UnverifiedValue`.
 """
@@ -261,7 +261,7 @@ class ClientConnection(CoordinatorConnection):
         super().reached()
 
     def transient(self, error: grpc.aio.AioRpcError) -> bool:
-        """Whether to repeat the call, because the coordinator is away, stopping, starting, busy or not ready."""
+        """Whether to repeat the call, because the coordinator is offline, stopping, starting, busy or not ready."""
         meant = self.error(error)
         passing = _until.get() is not None and may_pass(meant)
         if self.decided(error) and not meant.message.startswith(_STOPPING):

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 WORKERS_AT_ONCE: Final = 48
 """In a mass start, custodians would otherwise answer too late, and all workers would ask again."""
 PERIOD_SECONDS: Final = 15.0
-"""Demands are remembered for one to two periods, and the speed of releases is measured anew in each."""
+"""An owner's demand counts in this period and the next one. Each period measures the speed of releases again."""
 _STALLED_SECONDS: Final = 1.0
 """A release that takes so long waits for someone, and no longer counts for its owner."""
 _SLOW: Final = 1.4
