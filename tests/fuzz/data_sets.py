@@ -6,7 +6,7 @@ import json
 from functools import cache
 
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum.jobs.folders.attachments import packages
+from keyquorum.jobs.folders.attachments import target
 from keyquorum.jobs.folders.attachments.pins import parse_pins
 from keyquorum.jobs.packed.sections import framed, read_sections
 from keyquorum_coordinator.backup.file import parse_entry
@@ -69,7 +69,7 @@ DATA_SETS = (
     Target("grant", Grant.peek, lambda: _seeds("grant") + _seeds("grant", "grant-v2")),
     Target(
         "pinned-requirements",
-        lambda data: parse_pins(data, "requirements.txt", packages.Target()),
+        lambda data: parse_pins(data, "requirements.txt", target.Target()),
         lambda: [b'--no-index\na.b[c]==1.0 ; python_version >= "3" \\\n --hash=sha256:' + b"0" * 64 + b" # via d\n"],
     ),
     Target("grant-payload", Grant.parse, lambda: _payloads("grant")),

@@ -35,6 +35,12 @@ def wheel(
     return path
 
 
+def pyproject(name: str, more: str = "") -> str:
+    """A package that uv builds by itself, without a network. ``more`` continues the table ``[project]``."""
+    backend = '[build-system]\nrequires = ["uv_build"]\nbuild-backend = "uv_build"\n'
+    return f'{backend}[project]\nname = "{name}"\nversion = "1"\nrequires-python = ">=3.13"\n{more}'
+
+
 def tar(entries: Mapping[str, Any]) -> bytes:
     """A value is a file's bytes, or the attributes of a header with optional ``data``."""
     out = io.BytesIO()

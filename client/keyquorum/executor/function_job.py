@@ -36,6 +36,7 @@ _OPTIONS: Final = frozenset(inspect.signature(AsyncClient.submit).parameters) - 
     "folder",
     "entrypoint",
     "packages",
+    "own_packages",
 }
 
 
@@ -84,6 +85,7 @@ class FunctionJob:
         options.setdefault("name", name)
         # The files of `modules` are selected already, and the caller has chosen the call's arguments.
         options |= {"include": including_all(files), "exclude": None}
+        options["own_packages"] = False  # a project's modules are among these files
         with tempfile.TemporaryDirectory(prefix="keyquorum-function-") as temporary:
             folder = Path(temporary)
             await asyncio.to_thread(_write, folder, files)

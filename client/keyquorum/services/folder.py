@@ -8,9 +8,11 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from keyquorum.cluster.files.own_keys import ProfileKeys
-from keyquorum.jobs.folders.attachments.packages import Target, find_packages, wheels_for
+from keyquorum.jobs.folders.attachments.packages import find_packages, wheels_for
 from keyquorum.jobs.folders.attachments.secrets import secrets_file
-from keyquorum.jobs.folders.folder import JobFolder, Wheels, check_bundle, secret_files, select_with
+from keyquorum.jobs.folders.attachments.target import Target
+from keyquorum.jobs.folders.folder import JobFolder, check_bundle, secret_files, select_with
+from keyquorum.jobs.folders.python_packages import PythonPackages, Wheels, packages_of
 from keyquorum.jobs.folders.selection.select import FileSelection
 from keyquorum.jobs.folders.settings import (
     ARCHITECTURE,
@@ -20,6 +22,7 @@ from keyquorum.jobs.folders.settings import (
     EXPORT_CONTROL,
     PACKAGES,
     PATTERNS,
+    PROJECT_PARTS,
     PURPOSES,
     PYTHON,
     JobSettings,
@@ -71,6 +74,14 @@ class ServiceFile(SettingsTable):
     """The one command that gets the secrets and data, under ``agent exec``."""
     packages: Annotated[str | bool, PACKAGES] = True
     """As in [job.toml](job-toml.md). A shared service has no packages. Default: as for a job."""
+    extras: Annotated[tuple[str, ...], PROJECT_PARTS] = ()
+    """Extras of a [uv project](jobs.md#uv-projects)."""
+    groups: Annotated[tuple[str, ...], PROJECT_PARTS] = ()
+    """Dependency groups of a uv project."""
+    default_groups: Annotated[bool, BOOLEAN] = True
+    """``false`` leaves out a uv project's default groups, such as ``dev``."""
+    own_packages: Annotated[bool, BOOLEAN] = True
+    """``false`` installs only the dependencies of a uv project."""
     python: Annotated[str, PYTHON] = Target().python
     """The machine's Python, such as ``"3.12"``. Default: yours."""
     architecture: Annotated[str, ARCHITECTURE] = Target().architecture
@@ -136,11 +147,10 @@ def read_service(
     selection.report()
     files = [secrets_file(settings.secrets, path, own_keys), *selection.sent]
     options = replace(settings.options, service=service, egress=(ANYWHERE,))
-    source = None if service.shared else find_packages(path, settings.packages)
-    target = Target(settings.python, settings.architecture)
-    if source is not None and (wheels := wheels_of(source, target)):
-        files += wheels
-        options = replace(options, packages=f"python-{target.python}", architecture=target.architecture)
+    packages = PythonPackages() if service.shared else packages_of(path, settings, selection, wheels_of)
+    files += [*packages.own, *packages.wheels]
+    if packages.wheels:
+        options = replace(options, packages=f"python-{settings.python}", architecture=settings.architecture)
     check_bundle(files)
     settings = replace(
         settings,

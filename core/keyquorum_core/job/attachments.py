@@ -26,6 +26,10 @@ from keyquorum_core.errors import MalformedError, Reason
 
 PRIVATE: Final = ".keyquorum-manifest"
 """The private part of a manifest. No folder gives a hidden file to its bundle, and this name sorts early."""
+PROJECT: Final = ".keyquorum-project/"
+"""A project's own packages, as files of the job's folder. The worker adds the next two to PATH and PYTHONPATH."""
+PROJECT_COMMANDS: Final = PROJECT + "bin/"
+PROJECT_MODULES: Final = PROJECT + "site-packages/"
 FOLDER: Final = "~keyquorum/"
 PACKS: Final = FOLDER + "packs/"
 SECRETS: Final = FOLDER + "secrets"

@@ -24,7 +24,10 @@ from typing import Any
 from keyquorum.cluster.files.placing import place
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.jobs.folders.attachments.file import FolderFile
-from keyquorum.jobs.folders.attachments.packages import Target, find_packages, locked_requirements, wheels_for
+from keyquorum.jobs.folders.attachments.packages import find_packages, locked_requirements, wheels_for
+from keyquorum.jobs.folders.attachments.pins import needs_uv
+from keyquorum.jobs.folders.attachments.target import Target
+from keyquorum.jobs.folders.attachments.uv_project import LockedWheels
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder, read_folder
 from keyquorum.jobs.folders.foreign import _require_plain, read_foreign_folder
@@ -266,7 +269,9 @@ def _foreign_service(path: Path, progress: ProgressCallback) -> JobFolder:
         if isinstance(named := given.get("packages"), str):
             _require_plain(path, named)
 
-        def wheels(source: Path, target: Target) -> list[FolderFile]:
+        def wheels(source: Path | LockedWheels, target: Target) -> list[FolderFile]:
+            if isinstance(source, LockedWheels):
+                raise needs_uv(source.source)
             _require_plain(path, str(source.relative_to(path)))
             return wheels_for(source, target) if source.is_dir() else _pinned_wheels(source, target, progress)
 

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.cluster.session import Session
-from keyquorum.jobs.folders.attachments import packages
+from keyquorum.jobs.folders.attachments import installers
 from keyquorum.jobs.folders.foreign import require_files
 from keyquorum.sharing.grants.methods import GrantMethods
 from keyquorum_core.errors import KeyquorumError
@@ -71,6 +71,7 @@ HOSTILE = {
     "an included file": ({"requirements.txt": "-r ../own/passphrase\n"}, "paths, URLs"),
     "a variable": ({"requirements.txt": "a==${KEYQUORUM_PASSPHRASE}\n"}, "paths, URLs"),
     "a project for uv": ({"uv.lock": "", "pyproject.toml": "", **BACKEND}, "uv export"),
+    "a project without a lock": ({"pyproject.toml": "[project]\n[build-system]\n", **BACKEND}, "uv export"),
     "terminal escapes in a requirement": ({"requirements.txt": "\x1b]52;c;eA==\x07\n"}, "paths, URLs"),
     "terminal escapes in a name": ({"\x1b[2Ja.py": ""}, "name"),
     "terminal escapes in a setting": (setting('"\\u001b[2J" = 1'), "job.toml"),
@@ -130,7 +131,7 @@ def test_programs_that_are_started_get_no_passphrase(tmp_path, monkeypatch, name
     monkeypatch.setenv(name, "the-owners-secret")
     monkeypatch.setenv("PIP_NO_INPUT", "1")
     command = sys.executable, "-I", "-S", "-c", "import os; print(dict(os.environ))"
-    for seen in (packages._run(tmp_path / "requirements.txt", *command), external.run(command, "").decode()):
+    for seen in (installers.run_installer(tmp_path / "requirements.txt", *command), external.run(command, "").decode()):
         assert "PIP_NO_INPUT" in seen
         assert "the-owners-secret" not in seen
 

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.jobs.folders.attachments.file import FolderFile
-from keyquorum.jobs.folders.attachments.packages import Target
+from keyquorum.jobs.folders.attachments.target import Target
 from keyquorum.jobs.folders.attachments.pins import parse_pins
 from keyquorum.jobs.folders.code import code_of, exactly
 from keyquorum.jobs.folders.folder import read_folder

@@ -6,8 +6,6 @@ import hashlib
 import inspect
 import os
 import shutil
-import subprocess
-import sys
 import threading
 from contextlib import suppress
 from functools import partial
@@ -18,9 +16,10 @@ import pytest
 
 import keyquorum
 from keyquorum.jobs.folders import settings as members
-from keyquorum.jobs.folders.attachments.packages import Target, wheels_for
+from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.attachments.pinned_file import PinnedFile
 from keyquorum.jobs.folders.attachments.pip_sources import PipSources
+from keyquorum.jobs.folders.attachments.target import Target
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum_core.encoding.setting_fields import declared
 from keyquorum_core.errors import KeyquorumError
@@ -109,7 +108,8 @@ def test_ordinary_spellings_are_taken(folder):
         ('image = "python:3.12"', "docker save"),
         ('image = "main.py"', "cannot be read"),
         ('image = "x"\npackages = "y"', "both"),
-        ('packages = "pyproject.toml"', "uv.lock"),
+        ('packages = "pyproject.toml"', "pyproject.toml.*Correct `packages`"),
+        ('extras = ["gpu"]', "need a project"),
         pytest.param(f'packages = "{"x" * 256}"', "packages are missing", id="packages with too long a name"),
         pytest.param(f'image = "{"x" * 256}"', "docker save", id="image with too long a name"),
     ],
@@ -256,15 +256,6 @@ def test_a_lock_file_pins_versions_and_hashes(folder, index, name, text, more):
     assert packages(write(folder, {name: text % right, "job.toml": more})) == ["grid-1.0"]
     with pytest.raises(KeyquorumError, match=right):
         packages(write(folder, {name: text % ("0" * 64)}))
-
-
-@pytest.mark.slow
-def test_the_lock_file_of_uv_is_used(folder, index):
-    write(folder, {"pyproject.toml": '[project]\nname = "job"\nversion = "1"\ndependencies = ["grid"]'})
-    lock = [sys.executable, "-m", "uv", "lock", "-q", "--python", sys.executable, "--no-index", "--find-links", index]
-    subprocess.run(lock, cwd=folder, check=True)
-    wheel(index, "grid", {}, version="2.0")
-    assert packages(folder) == ["grid-1.0"]
 
 
 def test_all_forms_of_an_image_have_the_same_id(folder):

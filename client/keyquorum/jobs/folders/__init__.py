@@ -5,6 +5,7 @@
 - ``selection``: decides which files leave the machine
 - ``foreign``: reads another party's folder, and runs nothing
 - ``code``: describes a folder for the code digest of a grant
+- ``python_packages``: collects the wheels and a project's own packages
 - ``attachments``: secrets, packages, images and packs of small files
 - ``regions``: the spelling of a job's regions
 - ``digests``: hashes the files

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from keyquorum.jobs.folders.attachments.packages import Target, find_packages
+from keyquorum.jobs.folders.attachments.packages import find_packages
 from keyquorum.jobs.folders.attachments.pins import read_pins
+from keyquorum.jobs.folders.attachments.target import Target
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum_core.datasets.code import JobCode, executables_digest

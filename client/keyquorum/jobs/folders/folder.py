@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -15,14 +15,16 @@ from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.image import read_image
-from keyquorum.jobs.folders.attachments.packages import Target, find_packages, wheels_for
+from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.attachments.packs import pack, too_many
 from keyquorum.jobs.folders.attachments.secrets import secrets_file
+from keyquorum.jobs.folders.attachments.uv_project import PYPROJECT
 from keyquorum.jobs.folders.digests import digests_of
+from keyquorum.jobs.folders.python_packages import PythonPackages, Wheels, packages_of
 from keyquorum.jobs.folders.selection.select import FileSelection, LeftOut, SelectionRules, select_files
 from keyquorum.jobs.folders.settings import SETTINGS_FILE, JobSettings, find_settings, read_settings
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.attachments import FOLDER, MAX_FILES, MAX_SOFTWARE, PRIVATE, SOFTWARE
+from keyquorum_core.job.attachments import FOLDER, MAX_FILES, MAX_SOFTWARE, PRIVATE, PROJECT, SOFTWARE
 from keyquorum_core.job.bundle import BundleLimits
 from keyquorum_core.job.bundle_names import NameSet, split_name
 from keyquorum_core.job.manifest import Subject
@@ -51,9 +53,6 @@ class JobFolder:
         return tuple(Subject.of(file.name, digests[file.name]) for file in self.files)
 
 
-Wheels = Callable[[Path, Target], list[FolderFile]]
-
-
 def read_folder(
     path: Path,
     wheels_of: Wheels = wheels_for,
@@ -78,7 +77,9 @@ def read_folder(
     if not files and not settings.image:
         step = "Add the program's files, or list them in `include`." if selection.notable else ""
         raise RefusedError(Reason.BUNDLE, f"{path} contains no files to run", next_step=step)
-    attached, settings = _attach(path, settings, wheels_of, own_keys)
+    packages = PythonPackages() if settings.image else packages_of(path, settings, selection, wheels_of)
+    files += packages.own
+    attached, settings = _attach(path, settings, packages.wheels, own_keys)
     packed = too_many([*files, *attached])
     if (packed or attached) and (path / FOLDER).exists():
         raise RefusedError(Reason.BUNDLE, f"the name {FOLDER} is reserved", next_step="Rename it.")
@@ -120,8 +121,9 @@ def select_with(
         is_foreign=is_foreign,
     )
     selection = select_files(path, rules)
-    if any(file.name.partition("/")[0].lower() == PRIVATE for file in selection.sent):
-        raise RefusedError(Reason.BUNDLE, f"the name {PRIVATE} is reserved", next_step="Rename it.")
+    for reserved in (PRIVATE, PROJECT.removesuffix("/")):
+        if any(file.name.partition("/")[0].lower() == reserved for file in selection.sent):
+            raise RefusedError(Reason.BUNDLE, f"the name {reserved} is reserved", next_step="Rename it.")
     return selection
 
 
@@ -132,16 +134,16 @@ def secret_files(settings: JobSettings) -> dict[str, str]:
 
 def _named_files(settings: JobSettings) -> dict[str, str]:
     software = [name for name in (settings.image, settings.packages) if name and isinstance(name, str)]
+    software = [name for name in software if os.path.basename(name) != PYPROJECT]  # the project's build needs it
     return dict.fromkeys(software, "sent as software") | secret_files(settings)
 
 
 def _attach(
-    path: Path, settings: JobSettings, wheels_of: Wheels, own_keys: ProfileKeys
+    path: Path, settings: JobSettings, wheels: Sequence[FolderFile], own_keys: ProfileKeys
 ) -> tuple[list[FolderFile], JobSettings]:
     """The secrets and the software, and the settings with the manifest's options for them."""
     options = replace(settings.options, secrets=tuple(sorted(settings.secrets)))
     files = [secrets_file(settings.secrets, path, own_keys)] if settings.secrets else []
-    target = Target(settings.python, settings.architecture)
     if settings.image and isinstance(settings.packages, str):
         raise MalformedError(
             Reason.MALFORMED, "the job has both `image` and `packages`", next_step="Install the packages in the image."
@@ -151,9 +153,9 @@ def _attach(
         files += image.files
         options = replace(options, image=image.id, architecture=image.architecture)
         settings = replace(settings, entrypoint=settings.entrypoint or image.command)
-    elif (source := find_packages(path, settings.packages)) and (wheels := wheels_of(source, target)):
+    elif wheels:
         files += wheels
-        options = replace(options, packages=f"python-{target.python}", architecture=target.architecture)
+        options = replace(options, packages=f"python-{settings.python}", architecture=settings.architecture)
     return files, replace(settings, options=options)
 
 

@@ -13,8 +13,10 @@ from pathlib import Path, PurePosixPath
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.jobs.folders.attachments.file import FolderFile
-from keyquorum.jobs.folders.attachments.packages import Target, find_packages, wheels_for
-from keyquorum.jobs.folders.attachments.pins import read_pins
+from keyquorum.jobs.folders.attachments.packages import find_packages, wheels_for
+from keyquorum.jobs.folders.attachments.pins import needs_uv, read_pins
+from keyquorum.jobs.folders.attachments.target import Target
+from keyquorum.jobs.folders.attachments.uv_project import LockedWheels
 from keyquorum.jobs.folders.code import code_of
 from keyquorum.jobs.folders.folder import JobFolder, read_folder, select_job_files
 from keyquorum.jobs.folders.selection.select import FileSelection
@@ -88,8 +90,10 @@ def require_files(path: Path, manifest: Manifest) -> None:
         raise RefusedError(Reason.DIGEST, f"{path} differs from the signed manifest in {names}")
 
 
-def _unresolved(source: Path, target: Target) -> list[FolderFile]:
+def _unresolved(source: Path | LockedWheels, target: Target) -> list[FolderFile]:
     """The wheels in a folder, or an empty file in place of each pinned one. pip would run what a requirement names."""
+    if isinstance(source, LockedWheels):
+        raise needs_uv(source.source)
     if source.is_dir():
         return wheels_for(source, target)
     pins = read_pins(source, target)

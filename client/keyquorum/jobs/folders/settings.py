@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Final
 
-from keyquorum.jobs.folders.attachments.packages import Target
+from keyquorum.jobs.folders.attachments.target import Target
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.encoding.setting_fields import (
     BOOLEAN,
@@ -34,6 +34,7 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.attachments import ARCHITECTURES
 from keyquorum_core.job.manifest import Resources
 from keyquorum_core.job.options import JobOptions
+from keyquorum_core.job.outputs import check_output_paths
 from keyquorum_core.job.setting_kinds import (
     ARGUMENT,
     LIMITS,
@@ -74,6 +75,19 @@ def _data(fields: Fields, name: str) -> dict[str, str]:
     return out
 
 
+def _outputs(fields: Fields, name: str) -> dict[str, str]:
+    paths = {}
+    for data_set, location in fields.object(name).rest().items():
+        if not isinstance(location, str):
+            raise bad_setting(
+                fields, f"{name}.{data_set}", 'a path such as "model/". Quote a name with a dot', location
+            )
+        paths[data_set] = location.removeprefix("./").rstrip("/")
+    if paths:
+        check_output_paths(paths)
+    return paths
+
+
 def _packages(fields: Fields, name: str) -> str | bool:
     value = fields.raw(name)
     if not isinstance(value, str | bool) or value == "":
@@ -112,6 +126,7 @@ EXPORT_CONTROL: Final = text(64, allow_empty=True)
 EVIDENCE: Final = words().then(lambda types: tuple(map(str.lower, types))).named("evidence")
 PURPOSES: Final = words(min_items=0)
 PATTERNS: Final = words(min_items=0)
+PROJECT_PARTS: Final = words(min_items=0)
 PACKAGES: Final = either(path_text(), BOOLEAN).read_by(_packages)
 PYTHON: Final = TEXT.read_by(_python)
 ARCHITECTURE: Final = choice(*ARCHITECTURES.values(), *ARCHITECTURES).read_by(_architecture)
@@ -144,9 +159,21 @@ class JobSettings:
     data: Annotated[Mapping[str, str], by_name(TEXT, _data), ARGUMENT] = field(default_factory=dict)
     """The absolute path at which the job sees the [data set](../guides/owner/data.md#data-sets) NAME: a name,
     ``"OWNER/NAME"`` or a digest. At most 8."""
+    outputs: Annotated[Mapping[str, str], by_name(TEXT, _outputs), ARGUMENT] = field(default_factory=dict)
+    """The relative path of a folder or file that [becomes the data set](../guides/owner/pipelines.md) NAME when the job
+    completes. It does not come home. At most 8."""
     packages: Annotated[str | bool, PACKAGES, ARGUMENT] = True
-    """A requirements file, a lock file or a folder of wheels. ``false`` installs nothing. Default: the first of
-    ``wheels/``, ``pylock.toml``, ``uv.lock``, ``poetry.lock``, ``pdm.lock`` and ``requirements.txt``."""
+    """A requirements file, a lock file, a ``pyproject.toml`` or a folder of wheels. ``false`` installs nothing.
+    Default: the first of ``wheels/``, ``pylock.toml``, ``uv.lock``, ``poetry.lock``, ``pdm.lock``,
+    ``requirements.txt`` and ``pyproject.toml``."""
+    extras: Annotated[tuple[str, ...], PROJECT_PARTS, ARGUMENT] = ()
+    """Extras of a [uv project](jobs.md#uv-projects), as with ``uv run --extra``."""
+    groups: Annotated[tuple[str, ...], PROJECT_PARTS, ARGUMENT] = ()
+    """Dependency groups of a uv project, as with ``uv run --group``."""
+    default_groups: Annotated[bool, BOOLEAN, ARGUMENT] = True
+    """``false`` leaves out a uv project's default groups, such as ``dev``."""
+    own_packages: Annotated[bool, BOOLEAN, ARGUMENT] = True
+    """``false`` installs only the dependencies of a uv project, and neither itself nor its workspace members."""
     python: Annotated[str, PYTHON, ARGUMENT] = Target().python
     """The worker's Python, in quotation marks, such as ``"3.12"``. Default: yours."""
     architecture: Annotated[str, ARCHITECTURE, ARGUMENT] = Target().architecture
@@ -174,8 +201,8 @@ class JobSettings:
     def amended(self, arguments: Mapping[str, object]) -> JobSettings:
         """The settings with the caller's :func:`content_arguments`, which have the same rules as in the file.
 
-        None is no value. ``data``, ``secrets``, ``include`` and ``exclude`` add to what the file has. Paths of secrets
-        and software start at the present folder, not at the job's.
+        None is no value. ``data``, ``outputs``, ``secrets``, ``include`` and ``exclude`` add to what the file has. Paths
+        of secrets and software start at the present folder, not at the job's.
         """
         given = {name: _as_in_toml(value) for name, value in arguments.items() if value is not None}
         for name in ("egress", "worker_images"):
@@ -193,6 +220,9 @@ class JobSettings:
         settings["secrets"] = {**self.secrets, **secrets}
         settings["include"] = (*self.include, *settings.get("include", ()))
         settings["exclude"] = (*self.exclude, *settings.get("exclude", ()))
+        outputs = settings.get("outputs", {})
+        settings["outputs"] = {name: path for name, path in self.outputs.items() if path not in outputs.values()}
+        settings["outputs"] |= outputs
         data = settings.get("data", {})
         settings["data"] = {name: path for name, path in self.data.items() if path not in data.values()} | data
         return replace(self, **settings, options=replace(self.options, **take_given(JobOptions, fields)))
@@ -233,6 +263,7 @@ class JobSettings:
         for name, example in _REQUIRED.items():
             if not getattr(out, name):
                 advice = f"Add a line such as `{name} = {example}` to the folder's {SETTINGS_FILE}."
+                advice += " `job submit` also takes a command after `--`." if name == "entrypoint" else ""
                 raise MalformedError(
                     Reason.MALFORMED,
                     f"the job has no {name}",

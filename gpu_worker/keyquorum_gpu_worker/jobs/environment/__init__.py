@@ -7,6 +7,7 @@
 - ``software_cache``: keeps them for the next job
 - ``install_wheels``: the program that makes a virtual environment
 - ``unpack_layers``: the program that unpacks an image
+- ``project``: the search paths for a project's own packages
 - ``driver``: finds the GPU driver's files for an image
 - ``egress``: relays a job's permitted connections
 """

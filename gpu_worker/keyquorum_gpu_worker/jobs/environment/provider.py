@@ -14,7 +14,15 @@ from functools import cached_property
 from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.attachments import IMAGE_CONFIG, MAX_DOCUMENT, SECRETS, SOFTWARE, ImageConfig, read_secrets
+from keyquorum_core.job.attachments import (
+    IMAGE_CONFIG,
+    MAX_DOCUMENT,
+    PROJECT,
+    SECRETS,
+    SOFTWARE,
+    ImageConfig,
+    read_secrets,
+)
 from keyquorum_core.job.live_artifacts import RESUME_FEATURE
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MANIFEST_FORMATS
@@ -22,6 +30,7 @@ from keyquorum_core.job.shared_fields import CHANNEL
 from keyquorum_gpu_worker.jobs.environment.checks import ProbeOutcome, check_installers, check_network, check_sandbox
 from keyquorum_gpu_worker.jobs.environment.driver import CDI_FOLDERS, PROGRAMS, GpuDriver, find_driver
 from keyquorum_gpu_worker.jobs.environment.egress import Networks, Note, Relay
+from keyquorum_gpu_worker.jobs.environment.project import project_variables
 from keyquorum_gpu_worker.jobs.environment.software import install
 from keyquorum_gpu_worker.jobs.environment.software_cache import Shelf
 from keyquorum_gpu_worker.jobs.network.settings import NetworkSettings
@@ -32,7 +41,18 @@ from keyquorum_gpu_worker.sandbox.specification import PATH, Setup
 from keyquorum_runtime.disk.files import read_bytes
 
 ALWAYS = frozenset(
-    {"env", "packed", "sealed_key", "folder_of", "apart", "executables", "zstd", RESUME_FEATURE, *MANIFEST_FORMATS}
+    {
+        "env",
+        "outputs",
+        "packed",
+        "sealed_key",
+        "folder_of",
+        "apart",
+        "executables",
+        "zstd",
+        RESUME_FEATURE,
+        *MANIFEST_FORMATS,
+    }
     | {platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}"}
 )
 """The features that need nothing from the kernel."""
@@ -172,6 +192,8 @@ class Environment:
             variables={**options.env, **setup.variables},
             egress={destination: relay.serve for destination, relay in self._relays.items()} | dict(setup.egress),
         )
+        if not options.image and (self._folder.work / PROJECT).is_dir():
+            setup = replace(setup, variables=project_variables(str(self._folder.work), setup.variables))
         if software := self.install(log):
             self._note("software", {"name": options.image or options.packages, "cached": int(self.cached)})
             root = software.work

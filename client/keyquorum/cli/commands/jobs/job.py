@@ -6,9 +6,9 @@ import codecs
 import shlex
 import sys
 import time
-from collections import defaultdict
-from collections.abc import Iterable
-from contextlib import suppress
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -18,12 +18,14 @@ from keyquorum.cli.commands.jobs import result_output
 from keyquorum.cli.commands.jobs.dry_run import DryRunOption, own_keys_of, show_job
 from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
+from keyquorum.cli.ui.signals import ending_as_interrupt
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, printable
 from keyquorum_runtime.terminal import durations
 from keyquorum_runtime.terminal.durations import duration_option
 from keyquorum_runtime.terminal.wrapping import echo
 
 if TYPE_CHECKING:
+    from keyquorum.cluster.arguments import JobId
     from keyquorum.jobs.job import Job
     from keyquorum.jobs.submitted import SubmittedJob
     from keyquorum.sync import Client
@@ -34,6 +36,13 @@ OutOption = Annotated[Path | None, typer.Option("--out", help="Folder for the de
 TimeoutOption = Annotated[
     float | None, duration_option(help="How long to wait for the job to finish. Default: no limit.")
 ]
+ArrayOption = Annotated[bool, typer.Option("--array", help="Act on all jobs of the array to which JOB belongs.")]
+CancelOption = Annotated[
+    bool,
+    typer.Option(
+        "--cancel-on-error", help="Cancel the job if this command is interrupted or terminated, or if it times out."
+    ),
+]
 
 
 def moment(text: str | None, now: float) -> int | None:
@@ -43,7 +52,31 @@ def moment(text: str | None, now: float) -> int | None:
 
 def submit(
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="The job's folder, or a file from 'job pack'.")],
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[-- COMMAND...]", help="Run this instead of the entrypoint.", show_default=False),
+    ] = None,
     key: shorthand.DefaultKeyOption = None,
+    env: Annotated[
+        list[str] | None, typer.Option(metavar="NAME=VALUE", help="Set an environment variable. Repeatable.")
+    ] = None,
+    data: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME[=PATH]", help="Show a data set to the job, by default at /data/NAME. Repeatable."),
+    ] = None,
+    outputs: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--output",
+            metavar="NAME[=PATH]",
+            help="Store what the job writes to PATH as the data set NAME, without downloading it. The default path is"
+            " NAME. Repeatable.",
+        ),
+    ] = None,
+    extra: Annotated[list[str] | None, typer.Option(help="Install this extra of a uv project. Repeatable.")] = None,
+    group: Annotated[
+        list[str] | None, typer.Option(help="Install this dependency group of a uv project. Repeatable.")
+    ] = None,
     classification: Annotated[
         str | None, typer.Option(help="Classification of the job's data. Custodians use it to decide.")
     ] = None,
@@ -102,6 +135,7 @@ def submit(
     wait: Annotated[bool, typer.Option("--wait", help="Wait for the job to finish, and show its result.")] = False,
     out: OutOption = None,
     timeout: TimeoutOption = None,
+    cancel_on_error: CancelOption = False,
     dry_run: DryRunOption = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -109,16 +143,25 @@ def submit(
 ) -> None:
     """Encrypt a folder and submit it as a job.
 
-    The options default to the values in the folder's job.toml, which needs at least an `entrypoint`, such as ["python",
-    "main.py"]. The command prints the job's id, or with --wait or --out, waits for the result. Files that Git
+    The options default to the values in the folder's job.toml. The job runs the COMMAND after `--`, or else that
+    file's `entrypoint`. The command prints the job's id, or with --wait or --out, waits for the result. Files that Git
     ignores, and hidden files that it does not track, are not sent.
     """
     if dry_run:
         show_job(folder, own_keys_of(profile), as_json=as_json)
         return
+    wait = wait or out is not None
+    if cancel_on_error and not wait:
+        raise typer.BadParameter("it needs --wait or --out", param_hint="--cancel-on-error")
     now = time.time()
     options: dict[str, Any] = {
         "key": key,
+        "entrypoint": command or None,
+        "env": dict(map(_variable, env or ())),
+        "data": dict(map(_data_set, data or ())),
+        "outputs": dict(map(_output, outputs or ())),
+        "extras": extra,
+        "groups": group,
         "classification": classification,
         "regions": region,
         "export_control": export_control,
@@ -135,35 +178,57 @@ def submit(
         "resume": resume,
     }
     if (folder.suffix == ".kqj" and not folder.is_dir()) or (not key and folder.is_file()):
-        if any(options.values()) or array or wait or out:
+        if any(options.values()) or array or wait:
             raise typer.BadParameter("a packed job takes no options: it is signed already. 'job fetch' waits for it")
         with output.client_of(profile, None) as client, bars() as report:
             job = client.submit_packed(folder, progress=report)
         output.emit(job.as_dict()) if as_json else echo(job.id)
         return
-    with output.client_of(profile, passphrase_file) as client:
+    with output.client_of(profile, passphrase_file) as client, _interruptible(cancel_on_error):
         options["key"] = shorthand.key_or_default(client, key)
         options["resume"] = None if resume is None else shorthand.full_job_id(client, resume)
         if array is not None:
             with bars() as report:
                 members = client.submit_array(folder, ",".join(array), progress=report, **options)
-            if (wait or out is not None) and not as_json:
-                _explain_delay(client, next(iter(members.values())).id, timeout)
-            _show_array(client, members, wait or out is not None, out, timeout, as_json)
-            return
+            for member in members.values():
+                _warn(member)
+            with _cancelling(client, members.values() if cancel_on_error else ()):
+                if wait and not as_json:
+                    _explain_delay(client, next(iter(members.values())).id, timeout)
+                has_failed = _show_array(client, members, wait, out, timeout, as_json, stop=cancel_on_error)
+            raise typer.Exit(int(has_failed))
         with bars() as report:
             submitted = client.submit(folder, progress=report, **options)
         _warn(submitted)
-        if not (wait or out is not None):
+        if not wait:
             _warn_if_no_worker_can(client, submitted.id)
             output.emit(submitted.as_dict()) if as_json else echo(submitted.id)
             return
-        if not as_json:
-            output.note(f"job {submitted.id}")
-            _explain_delay(client, submitted.id, timeout)
-        finished = _finish(client, submitted.id, out, timeout, as_json)
+        with _cancelling(client, [submitted] if cancel_on_error else ()):
+            if not as_json:
+                output.note(f"job {submitted.id}")
+                _explain_delay(client, submitted.id, timeout)
+            finished = _finish(client, submitted.id, out, timeout, as_json)
     if as_json:
         output.emit({**submitted.as_dict(), "state": "completed", "result": finished})
+
+
+def _variable(argument: str) -> tuple[str, str]:
+    name, equals, value = argument.partition("=")
+    if not equals:  # the argument may be a value, so it is not shown
+        raise typer.BadParameter("write NAME=VALUE", param_hint="--env")
+    return name, value
+
+
+def _data_set(argument: str) -> tuple[str, str]:
+    """The default path has neither the owner nor the version of ``OWNER/NAME@N``."""
+    name, equals, path = argument.partition("=")
+    return name, path if equals else f"/data/{name.rpartition('/')[2].partition('@')[0]}"
+
+
+def _output(argument: str) -> tuple[str, str]:
+    name, equals, path = argument.partition("=")
+    return name, path if equals else name
 
 
 def _warn_if_no_worker_can(client: Client, job: str) -> None:
@@ -183,14 +248,41 @@ def _explain_delay(client: Client, job: str, timeout: float | None) -> None:
                 output.note(f"it waits for {waits_for}")
 
 
+def _interruptible(cancel_on_error: bool) -> AbstractContextManager[None]:
+    """An interrupted submit cancels its job, so SIGTERM must interrupt it too."""
+    return ending_as_interrupt() if cancel_on_error else nullcontext()
+
+
+@contextmanager
+def _cancelling(client: Client, jobs: Iterable[JobId]) -> Iterator[None]:
+    """As :meth:`Client.cancel_on_error`, and says what became of the jobs."""
+    if not (guarded := list(jobs)):
+        yield
+        return
+    try:
+        with client.cancel_on_error(*guarded):
+            yield
+    except BaseException as cause:
+        for note in getattr(cause, "__notes__", ()):
+            output.note(note)
+        raise
+
+
 def _show_array(
-    client: Client, members: dict[int, SubmittedJob], wait: bool, out: Path | None, timeout: float | None, as_json: bool
-) -> None:
-    """Prints the jobs of an array. With ``wait``, it fetches each result, also after others have failed."""
+    client: Client,
+    members: Mapping[int, SubmittedJob | Job],
+    wait: bool,
+    out: Path | None,
+    timeout: float | None,
+    as_json: bool,
+    *,
+    stop: bool = False,
+) -> bool:
+    """Prints the jobs of an array, and returns whether one has failed. With ``wait``, it fetches each result, also
+    after others have failed. With ``stop``, a timeout is raised."""
     until = None if timeout is None else time.monotonic() + timeout
     shown = []
     for index, job in members.items():
-        _warn(job)
         entry = job.as_dict()
         if wait:
             left = None if until is None else max(1.0, until - time.monotonic())
@@ -198,15 +290,40 @@ def _show_array(
                 finished = _finish(client, job.id, out and out / str(index), left, as_json=True)
                 entry |= {"state": "completed", "result": finished}
             except KeyquorumError as error:
+                if stop and error.reason is Reason.TIMEOUT:
+                    raise
                 entry |= {"state": client.job(job.id).state, "error": error.as_dict()}
                 output.note(f"index {index}: {error.message}")
         if not as_json:
-            output.line(f"{index:>5}  {job.id}  {entry['state']}" if wait else job.id)
+            output.line(_array_line(index, job.id, entry["state"]) if wait else job.id)
         shown.append(entry)
     if as_json:
         output.emit({"jobs": shown})
-    if any(entry.get("error") for entry in shown):
-        raise typer.Exit(1)
+    return any(entry.get("error") for entry in shown)
+
+
+def _array_line(index: int, job: str, state: object) -> str:
+    return f"{index:>5}  {job}  {state}"
+
+
+def _show_states(members: Mapping[int, Job], as_json: bool) -> None:
+    if as_json:
+        output.emit({"jobs": [job.as_dict() for job in members.values()]})
+        return
+    for index, job in members.items():
+        output.line(_array_line(index, job.id, job.phase))
+    counts = Counter(job.phase for job in members.values())
+    output.note(", ".join(f"{count} {phase}" for phase, count in counts.most_common()))
+
+
+def _follow_array(client: Client, job: str, as_json: bool) -> None:
+    """Prints each job of the array when it and all earlier ones have finished."""
+    for index, member in client.array(job).items():
+        state = member.state if member.final else client.wait(member)
+        if not as_json:
+            output.line(_array_line(index, member.id, state))
+    if as_json:
+        _show_states(client.array(job), as_json)
 
 
 def _warn(submitted: SubmittedJob) -> None:
@@ -220,6 +337,7 @@ def _warn(submitted: SubmittedJob) -> None:
 def status(
     job: JobArgument,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Print events until the job finishes.")] = False,
+    array: ArrayOption = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -227,6 +345,9 @@ def status(
     """Show the state of a job."""
     with output.client_of(profile, passphrase_file) as client:
         job = shorthand.full_job_id(client, job)
+        if array:
+            _follow_array(client, job, as_json) if follow else _show_states(client.array(job), as_json)
+            return
         if follow:
             for event in client.watch(job):
                 if not as_json:
@@ -327,6 +448,7 @@ def _state(job: Job) -> str:
 def cancel(
     job: JobArgument,
     why: Annotated[str, typer.Option("--reason", help="Reason, which is stored with the job.")] = "",
+    array: ArrayOption = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -340,6 +462,9 @@ def cancel(
     """
     with output.client_of(profile, passphrase_file) as client:
         job = shorthand.full_job_id(client, job)
+        if array:
+            _show_states(client.cancel_array(job, why=why), as_json)
+            return
         found = client.cancel(job, why=why)
     output.emit(found.as_dict()) if as_json else echo(f"{found.id} {found.state}")
 
@@ -397,14 +522,25 @@ def result(
     job: JobArgument,
     out: OutOption = None,
     timeout: TimeoutOption = None,
+    array: ArrayOption = False,
+    cancel_on_error: CancelOption = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Wait for a job to finish, then fetch, verify and decrypt its result."""
-    with output.client_of(profile, passphrase_file) as client:
+    """Wait for a job to finish, then fetch, verify and decrypt its result.
+
+    The job's outputs become the newest versions of their data sets, and are not downloaded.
+    """
+    with output.client_of(profile, passphrase_file) as client, _interruptible(cancel_on_error):
         job = shorthand.full_job_id(client, job)
-        finished = _finish(client, job, out, timeout, as_json)
+        if array:
+            members = client.array(job)
+            with _cancelling(client, members.values() if cancel_on_error else ()):
+                has_failed = _show_array(client, members, True, out, timeout, as_json, stop=cancel_on_error)
+            raise typer.Exit(int(has_failed))
+        with _cancelling(client, [job] if cancel_on_error else ()):
+            finished = _finish(client, job, out, timeout, as_json)
     if as_json:
         output.emit(finished)
 
@@ -438,6 +574,7 @@ def _finish(client: Client, job: str, out: Path | None, timeout: float | None, a
             "started_at": found.statement.started_at,
             "finished_at": found.statement.finished_at,
             "files": {name: found.files.size(name) for name in found.files},
+            "outputs": {name: made.as_dict() for name, made in found.outputs.items()},
             "saved": saved,
         }
 

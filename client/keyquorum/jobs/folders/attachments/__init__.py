@@ -5,6 +5,10 @@
 - ``secrets``: reads the values of secrets
 - ``cache``: what is kept on this machine for the next job
 - ``packages``: finds, downloads and caches wheels
+- ``target``: the worker's Python and processor
+- ``installers``: runs pip and uv
+- ``uv_project``: asks uv which packages a project needs
+- ``own_packages``: builds a project's own packages, and installs them into the job's files
 - ``pinned_file``: the temporary file with the pinned requirements, which contains no passwords
 - ``pip_sources``: makes uv use the indexes that pip uses
 - ``pins``: reads pinned requirements without resolving them

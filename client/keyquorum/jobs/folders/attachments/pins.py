@@ -9,7 +9,8 @@ from pathlib import Path
 from packaging.markers import UndefinedComparison, UndefinedEnvironmentName
 from packaging.requirements import InvalidRequirement, Requirement
 
-from keyquorum.jobs.folders.attachments.packages import Target, locked_requirements
+from keyquorum.jobs.folders.attachments.packages import is_uv_project, locked_requirements
+from keyquorum.jobs.folders.attachments.target import Target
 from keyquorum_core.datasets.code import package_name
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_runtime.disk.files import read_bytes
@@ -29,17 +30,22 @@ _PIN = (
 
 def read_pins(source: Path, target: Target) -> dict[str, str]:
     """The option ``pins`` for a requirements file or a lock file. Raises as :func:`parse_pins`."""
-    if source.name == "uv.lock":
-        raise RefusedError(
-            Reason.BUNDLE,
-            "only uv can tell which packages of uv.lock a job gets",
-            next_step="Ask the folder's author to run `uv export --no-dev --no-emit-project -o requirements.txt`, and "
-            'to set packages = "requirements.txt" in job.toml.',
-        )
+    if is_uv_project(source):
+        raise needs_uv(source)
     data = read_bytes(source, source.name)
     if source.suffix in (".lock", ".toml"):
         data = "\n".join(locked_requirements(data, source.name)).encode()
     return parse_pins(data, source.name, target)
+
+
+def needs_uv(source: Path) -> RefusedError:
+    """The error for the uv project of another party."""
+    return RefusedError(
+        Reason.BUNDLE,
+        f"only uv can tell which packages of {source.name} a job gets, and it would run the project's build",
+        next_step="Ask the folder's author to use `keyquorum grant request`, or to run `uv export --no-emit-local -o "
+        'requirements.txt` and set packages = "requirements.txt".',
+    )
 
 
 def parse_pins(data: bytes, what: str, target: Target) -> dict[str, str]:
@@ -93,25 +99,10 @@ def _is_pinned(requirement: Requirement) -> bool:
 
 
 def _applies(requirement: Requirement, target: Target, what: str) -> bool:
-    """Every value comes from ``target``, so that both parties get the same answer on any machine."""
     if requirement.marker is None:
         return True
-    worker = {
-        "extra": "",
-        "implementation_name": "cpython",
-        "implementation_version": f"{target.python}.0",
-        "os_name": "posix",
-        "platform_machine": target.architecture,
-        "platform_python_implementation": "CPython",
-        "platform_release": "",
-        "platform_system": "Linux",
-        "platform_version": "",
-        "python_full_version": f"{target.python}.0",
-        "python_version": target.python,
-        "sys_platform": "linux",
-    }
     try:
-        return requirement.marker.evaluate(worker)
+        return requirement.marker.evaluate(target.markers)
     except (UndefinedComparison, UndefinedEnvironmentName, ValueError, KeyError, RecursionError):
         raise _unpinned(what, str(requirement), "has a condition that cannot be evaluated") from None
 

@@ -54,6 +54,7 @@ class FileSelection:
 
     sent: tuple[FolderFile, ...]
     left_out: tuple[LeftOut, ...]
+    rules: SelectionRules = field(default_factory=lambda: SelectionRules(), compare=False, repr=False)
 
     @property
     def notable(self) -> tuple[str, ...]:
@@ -103,7 +104,7 @@ def select_files(path: Path, rules: SelectionRules, name: str = "") -> FileSelec
             f"the files to send include private keys: {first_names(walk.private_keys)}",
             next_step=f"Move them away, or list them in `exclude`. To send one, name it: include = [{example!r}]",
         )
-    return FileSelection(tuple(walk.sent), tuple(walk.left_out))
+    return FileSelection(tuple(walk.sent), tuple(walk.left_out), rules)
 
 
 def including_all(files: Mapping[str, bytes]) -> list[str]:
