@@ -376,6 +376,7 @@ def build_committee(
     inventory: Mapping[str, object] | None = None,
     quota: int = 1000,
     metrics: bool = False,
+    oldest_release: str = RELEASE,
 ) -> Committee:
     """Create the folders of ``custodians`` ((id, jurisdiction) pairs) under ``folder``, ready to be served.
 
@@ -385,7 +386,7 @@ def build_committee(
     Generating keys takes most of the time. Committees with the same settings in one process are therefore copies with
     the same keys.
     """
-    settings = (tuple(custodians), rule, cluster, owner_name, reference, inventory, quota, metrics)
+    settings = (tuple(custodians), rule, cluster, owner_name, reference, inventory, quota, metrics, oldest_release)
     made_at = "today" if clock is time.time else int(clock())
     key = json.dumps([settings, made_at], sort_keys=True)
     template = _templates.get(key)
@@ -416,6 +417,7 @@ def _build(
     inventory: Mapping[str, object] | None,
     quota: int,
     metrics: bool,
+    oldest_release: str,
 ) -> Committee:
     now = int(clock())
     folder.mkdir(exist_ok=True, parents=True)
@@ -442,7 +444,7 @@ def _build(
         operator_threshold=1,
         coordinator_tls=(coordinator.certificate.decode(),),
         log_key=log.keys,
-        oldest_release=RELEASE,
+        oldest_release=oldest_release,
     )
     envelope = sign_roster(roster, [operator.identity])
     owner_file = {"name": owner.name, "identity": base64.b64encode(owner.identity.public.to_bytes()).decode()}

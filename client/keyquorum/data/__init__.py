@@ -8,6 +8,8 @@
 - ``sealed``: seals and opens the bytes of a data set
 - ``storage_methods``: the client's methods that keep data available
 - ``store``: data sets in the coordinator's store
+- ``versions``: makes a data set the next version of its name
+- ``direct_push``: encrypts and uploads a file or folder in one step
 - ``uses``: which jobs, services and grants need a data set
 - ``push_pull``: uploads and downloads data sets
 - ``concurrency``: works on several data sets at the same time

@@ -11,12 +11,14 @@ import logging
 import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from keyquorum.cluster.files.locking import exclusive
 from keyquorum.cluster.files.placing import open_unfollowed
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
+from keyquorum.data.ledger_changes import PushIntent
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import AnnouncedHeader, DataSet, Store
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, trailer
@@ -28,10 +30,13 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.blocks.transfer import BlockTransfer
 from keyquorum_runtime.disk.atomic import publish
 from keyquorum_runtime.disk.uncached import PAGE, write_uncached
-from keyquorum_runtime.waiting import meanwhile, together
+from keyquorum_runtime.waiting import together
 
 _MAX_CONNECTIONS: Final = 64
 _LOG = logging.getLogger("keyquorum")
+
+type BlockReader = Callable[[BlockTransfer, int], tuple[memoryview, bytes]]
+"""Returns the block with this index, and its digest. Several threads call it."""
 
 
 async def push(
@@ -43,34 +48,49 @@ async def push(
     progress: ProgressCallback,
     sealed_under: Roster | None = None,
     alongside: Callable[[], Awaitable[None]] | None = None,
+    new_version: bool = False,
 ) -> DataSet:
     """Upload the blocks that the store lacks. With ``verify``, also read each block back, and replace changed ones.
 
     ``alongside`` is called after the upload, and shares its round trips with the last steps."""
     with _using(path):
         header = await asyncio.to_thread(read_sealed, path)
+    upload = uploader(
+        store, header, path, partial(_read, path), connections=connections, verify=verify, progress=progress
+    )
+    intent = PushIntent(new_version)
+    return await store.commit(header, intent, store_body=upload, sealed_under=sealed_under, alongside=alongside)
+
+
+def uploader(
+    store: Store,
+    header: DataSetHeader,
+    path: Path,
+    read: BlockReader,
+    *,
+    connections: int,
+    verify: bool,
+    progress: ProgressCallback,
+) -> Callable[[AnnouncedHeader], Awaitable[None]]:
+    """The ``store_body`` of :meth:`Store.commit`. Errors name ``path`` as the source of the blocks."""
     meter = _Meter(progress, Stage.UPLOAD, header)
     transfer = _transfer(store, header, connections, meter)
-    announced = await store.begin_push(header, sealed_under)
-    async with meanwhile(announced.register()) as registering:
-        try:
-            with _using(path):
-                async with transfer:
-                    await _Upload(transfer, path, meter, verify=verify).run(store, announced)
-        except Exception:
-            await registering  # the store has the header, which may have replaced that of a complete data set
-            raise
-        completing = store.complete(announced.entry.header, registering)
-        entry = await completing if alongside is None else (await together(completing, alongside()))[0]
-    return entry.facts
+
+    async def upload(announced: AnnouncedHeader) -> None:
+        with _using(path):
+            async with transfer:
+                await _Upload(transfer, path, read, meter, verify=verify).run(store, announced)
+
+    return upload
 
 
 class _Upload:
     """Sends the blocks of one file, and then the list of their digests."""
 
-    def __init__(self, transfer: BlockTransfer, path: Path, meter: _Meter, *, verify: bool) -> None:
+    def __init__(self, transfer: BlockTransfer, path: Path, read: BlockReader, meter: _Meter, *, verify: bool) -> None:
         self._transfer = transfer
         self._path = path
+        self._read_block = read
         self._meter = meter
         self._verify = verify
         self._present: dict[int, bytes] = {}
@@ -112,7 +132,7 @@ class _Upload:
         await self._send(transfer.layout.count, transfer.root, listed)
 
     async def _read(self, index: int) -> tuple[memoryview, bytes]:
-        return await self._transfer.in_thread(_read, self._path, self._transfer, index)
+        return await self._transfer.in_thread(self._read_block, self._transfer, index)
 
     def _require_intact(self, listed: bytes) -> None:
         layout = self._transfer.layout

@@ -11,6 +11,7 @@ from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 
+from keyquorum.cluster.arguments import words, wrong
 from keyquorum.cluster.inheritance import is_own
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
@@ -21,17 +22,16 @@ from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.data.name_resolution import (
     is_trusted,
     require_listed_key,
-    require_meant,
     warn_of_disputes,
     warn_of_other_values,
 )
 from keyquorum.data.notices import notify
 from keyquorum.data.push_pull import pull, push, start_of_body
 from keyquorum.data.sealed.key_release import rewrap_header
-from keyquorum.data.store import DataSet, Store
+from keyquorum.data.store import DataSet, Store, StoredDataSet
 from keyquorum.data.uses import require_unused, some_of
 from keyquorum_core.datasets.body import CommittedBody
-from keyquorum_core.datasets.header import DataSetDescription
+from keyquorum_core.datasets.reference import DataReference
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
@@ -55,21 +55,47 @@ class StorageMethods:
         self,
         path: str | os.PathLike[str],
         *,
+        name: str | None = None,
+        key: str | None = None,
+        classification: str | None = None,
+        export_control: str | None = None,
+        regions: str | Sequence[str] | None = None,
+        purposes: str | Sequence[str] | None = None,
+        new_version: bool = False,
         connections: int = CONNECTIONS,
         verify: bool = False,
         progress: ProgressCallback | None = None,
     ) -> DataSet:
-        """Upload a sealed file so that jobs can use it. Only the blocks that the store lacks are sent.
+        """Upload a data set so that jobs can use it. Only the blocks that the store lacks are sent.
 
-        With ``verify``, every block is also read back, and altered blocks are replaced. Raises ``EXISTS`` if the owner
-        has another data set with the same name, ``DIGEST`` if the file is damaged, and ``UNSEAL`` if it was sealed for
-        another cluster. It can also raise ``QUOTA`` and ``STORAGE``.
+        With ``name``, ``path`` is a plain file or a folder, such as a Hugging Face snapshot. It is encrypted under
+        ``key`` while it is uploaded, with no copy on disk. Labels that you omit are those of the name's newest version;
+        a new name needs ``key`` and ``classification``. Without ``name``, ``path`` is a sealed file.
+
+        If the name means other data, the call raises ``EXISTS`` unless you set ``new_version``. The earlier versions
+        then stay available as ``NAME@N``. Repeating a push makes no second version: neither for the same sealed file,
+        nor for the same content and labels as you gave the newest version.
+
+        With ``verify``, every block is also read back, and altered blocks are replaced. Raises ``DIGEST`` if the file
+        is damaged or changes, and ``UNSEAL`` if it was sealed for another cluster. It can also raise ``QUOTA`` and
+        ``STORAGE``, and the errors of :func:`keyquorum.seal`.
 
         ``path`` can also be the digest of a stored data set. This restores the data set's name if a restored ledger has
         lost the record of the upload.
         """
+        if name is not None:
+            from keyquorum.data.direct_push import DirectPush, PushLabels
+
+            limits = words(regions, "regions"), words(purposes, "purposes")
+            labels = PushLabels(name, key, classification, export_control, *limits)
+            direct = DirectPush(self._session, Path(path), labels, progress or silent)
+            return await direct.run(new_version=new_version, connections=connections, verify=verify)
+        has_labels = any(label is not None for label in (key, classification, export_control, regions, purposes))
+        if has_labels or await asyncio.to_thread(os.path.isdir, path):
+            step = "Add --name (name= in Python). A sealed file needs no name and no labels."
+            raise wrong("name", "a name for the data set that is to be encrypted", "none", step)
         if SHA256_HEX.fullmatch(digest := os.fspath(path)) and not await asyncio.to_thread(os.path.lexists, path):
-            return (await Store(self._session).name_again(digest)).facts
+            return (await Store(self._session).name_again(digest, new_version=new_version)).facts
         pushed = await push(
             Store(self._session),
             Path(path),
@@ -77,6 +103,7 @@ class StorageMethods:
             verify=verify,
             progress=progress or silent,
             alongside=partial(publish_mailbox, self._session),
+            new_version=new_version,
         )
         await self._note_path(Path(path))
         return pushed
@@ -106,55 +133,80 @@ class StorageMethods:
             await note_path(self._session, path, header)
 
     async def data_sets(self) -> tuple[DataSet, ...]:
-        """Return the owner's stored data sets, sorted by name. Logs a warning for names that no quorum confirms."""
-        found, named = list[DataSet](), list[DataSetDescription]()
+        """Return all versions of the owner's stored data sets, sorted by name and version. Logs a warning for those
+        that no quorum confirms."""
         async with aclosing(Store(self._session).entries()) as entries:
-            async for each in entries:
-                found.append(each.facts)
-                if each.facts.complete and not each.facts.earlier_identity:
-                    named.append(each.header.description)
-        await warn_of_other_values(self._session, named)
-        await warn_of_disputes(self._session, named)
-        return tuple(found)
+            stored = [entry async for entry in entries]
+        versions = await self._confirmed_versions(stored)
+        listed = (entry.numbered(versions.get(entry.facts.digest, 0)) for entry in stored)
+        return tuple(sorted(listed, key=lambda data_set: (data_set.name, data_set.version)))
+
+    async def _confirmed_versions(self, stored: Sequence[StoredDataSet]) -> dict[str, int]:
+        named = [entry for entry in stored if entry.facts.complete and not entry.facts.earlier_identity]
+        descriptions = [entry.header.description for entry in named]
+        versions = {entry.facts.digest: entry.claimed_version for entry in named}
+        unconfirmed = await warn_of_other_values(self._session, descriptions, versions)
+        await warn_of_disputes(self._session, descriptions)
+        return {digest: version or 1 for digest, version in versions.items() if digest not in unconfirmed}
 
     async def data_set(self, name: str) -> DataSet:
-        """Return the owner's stored data set with this name or digest. Raises ``NOT_FOUND``."""
-        entry = await Store(self._session).get(name)
-        if name == entry.facts.name:
-            await require_meant(self._session, entry.header, is_complete=entry.facts.complete)
-        return entry.facts
+        """Return the owner's stored data set with this name, ``NAME@N`` or digest. Raises ``NOT_FOUND``.
 
-    async def data_remove(self, name: str, *, force: bool = False, end_grants: bool = True) -> DataSet:
+        A name means its newest version."""
+        store = Store(self._session)
+        entry = await store.get(name)
+        if name.removeprefix("sha256:") == entry.facts.digest and entry.claimed_version:
+            return entry.numbered((await self._confirmed_versions([entry])).get(entry.facts.digest, 0))
+        return (await store.confirmed(name, entry, is_complete=entry.facts.complete)).facts
+
+    async def data_remove(
+        self, name: str, *, force: bool = False, end_grants: bool = True, all_versions: bool = False
+    ) -> DataSet:
         """Delete a data set from the store, revoke its grants, and return its record.
+
+        If the name has several versions, give ``NAME@N`` or set ``all_versions``; otherwise the call raises ``STATE``.
+        The number of a removed version is never used again.
 
         Raises ``NOT_FOUND`` if there is no such data set. Without ``force``, raises ``STATE`` while a service or an
         unfinished job needs the data set. If ``end_grants`` is false, an active grant also causes that error. If the
         coordinator denies having a data set with this name, custodians still remove the name and revoke its grants, and
         the error says so.
         """
-        store = Store(self._session)
+        reference, store = DataReference.parse(name), Store(self._session)
+        if all_versions and (reference.version or SHA256_HEX.fullmatch(name.removeprefix("sha256:"))):
+            raise wrong("name", "a name without a version, to remove all versions", name)
         try:
             entry = await store.get(name, earlier=True)
         except KeyquorumError as error:
             # The coordinator could deny that it has the data set, so that its grants continue.
             if force or error.reason is Reason.NOT_FOUND:
                 listing = await DataSetChanges.of(self._session)
-                if await listing.remove_name(name, end_grants=force or end_grants):
+                if await listing.remove_name(name, end_grants=force or end_grants, all_versions=all_versions):
                     error.next_step = _ONLY_NAME_REMOVED
             raise
-        if not force:
-            await require_unused(store.connection, entry.header, also_grants=not end_grants)
+        listing = await DataSetChanges.of(self._session)
+        by_name, doomed = name == entry.facts.name, [entry]
+        if reference.version:
+            entry = await store.confirmed(name, entry)
+        elif all_versions:
+            async with aclosing(store.entries()) as entries:
+                named = [other async for other in entries if other.facts.name == name]
+            doomed = [other for other in named if not other.facts.earlier_identity] or doomed
+        elif by_name:
+            await listing.require_one_version(name)
+        for version in () if force else doomed:
+            await require_unused(store.connection, version.header, also_grants=not end_grants)
         # The coordinator could delay this command until the data set is pushed again. That registration must win.
         began = self._session.clock()
-        listing = await DataSetChanges.of(self._session)
         is_inherited = False
         if entry.facts.earlier_identity:  # only that identity could change its list
             # A stale quorum could deny this transfer in a second answer, so that the grants go on.
             is_inherited = await listing.remove_earlier(entry.header)
         # The coordinator could delay this command until the caller has inherited the data set, and pushed it.
         if is_inherited or await is_own(self._session, entry.header.description.owner_identity):
-            await listing.remove(entry.header, by_name=name == entry.facts.name)
-        await store.remove(entry.header, began)
+            await listing.remove(entry.header, by_name=by_name, all_versions=all_versions)
+        for version in doomed:
+            await store.remove(version.header, began)
         return entry.facts
 
     async def data_rewrap(
@@ -162,13 +214,14 @@ class StorageMethods:
     ) -> DataSet:
         """Move a stored data set to a later epoch, by default the newest. Only its header is replaced.
 
-        Its digest stays the same, so grants, jobs and workers' caches stay valid.
+        Its digest stays the same, so grants, jobs and workers' caches stay valid. A name means only its newest version;
+        :meth:`data_migrate` moves all of them.
         """
         store = Store(self._session)
         entry = await store.get(name)
         # The coordinator could send a removed data set, and leave the present one under a stolen epoch.
-        is_listed = name == entry.facts.name and bool(await require_meant(self._session, entry.header))
-        await require_listed_key(self._session, entry.header, is_listed=is_listed)
+        entry = await store.confirmed(name, entry)
+        await require_listed_key(self._session, entry.header, is_listed=entry.is_listed)
         if is_trusted(entry.header, await self._session.unlocked("owner")):
             header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent)
         elif not entry.facts.complete:
@@ -185,7 +238,7 @@ class StorageMethods:
                 self._session, entry.header, to_epoch, progress or silent, check_key, renew=True
             )
         roster = None if header is entry.header else self._session.profile.roster
-        return (await store.announce(header, rewrapped=True, sealed_under=roster)).facts
+        return (await store.announce(header, rewrapped=True, sealed_under=roster)).numbered(entry.facts.version)
 
     async def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:
         """Tell the custodians that files depend on an epoch, so that only the operators can destroy it.

@@ -20,7 +20,7 @@ from keyquorum.data.encryption import describe_own
 from keyquorum.data.file import DataFile
 from keyquorum.data.sealed.sealing import read_sealing_key
 from keyquorum.data.storage_methods import StorageMethods
-from keyquorum.data.store import DataSet
+from keyquorum.data.store import DataSet, labels_of
 from keyquorum.data.uses import some_of
 from keyquorum.data_migration.moves import Moves
 from keyquorum.data_migration.outcome import Migration, MigrationItem
@@ -152,9 +152,11 @@ class MigrationMethods:
 def _data_moves(newest: KeyRecord, holdings: _Holdings, moves: Moves) -> Iterator[_Move]:
     key_id, epoch = newest.key_id, newest.epoch
     interrupted = {note.path: note for note in holdings.located("stored", key_id)}
+    labels = labels_of(holdings.data_sets)
     for listed in holdings.data_sets:
         if listed.key_id == key_id and (listed.epoch < epoch or listed.digest in interrupted):
-            yield _Move("data set", listed.name, partial(moves.data_set, listed, interrupted.get(listed.digest)))
+            label = labels[listed.digest]
+            yield _Move("data set", label, partial(moves.data_set, listed, label, interrupted.get(listed.digest)))
     for location, header in holdings.files.items():
         is_interrupted = location.key_id == header.key_id and location.epoch < header.epoch
         if header.key_id == key_id and (header.epoch < epoch or is_interrupted):

@@ -36,17 +36,17 @@ class Moves:
         self._known = KnownKeys(session.profile.state_dir)
         self._done = f"moved to epoch {epoch}"
 
-    async def data_set(self, listed: DataSet, interrupted: Location | None) -> str:
-        """``interrupted`` is the note of an earlier move of this data set that has not ended."""
+    async def data_set(self, listed: DataSet, label: str, interrupted: Location | None) -> str:
+        """``label`` is its name or ``NAME@N``. ``interrupted`` is the note of an earlier move that has not ended."""
         storage = StorageMethods(self._session)
         is_named = listed.complete and not SHA256_HEX.fullmatch(listed.name)
         # The coordinator could list a removed data set, and leave the present one under a stolen epoch.
-        if is_named and (await storage.data_set(listed.name)).digest != listed.digest:
+        if is_named and (await storage.data_set(label)).digest != listed.digest:
             raise RefusedError(
                 Reason.DIGEST,
                 "the coordinator lists a data set that does not have this name",
                 actual=listed.digest,
-                next_step=f"Run `keyquorum data rewrap {listed.name}`.",
+                next_step=f"Run `keyquorum data rewrap {label}`.",
             )
         note = interrupted or Location("stored", listed.digest, listed.key_id, listed.epoch)
         await asyncio.to_thread(self._known.note_location, note)

@@ -27,6 +27,7 @@ from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.separate_inputs import Apart
+from keyquorum.jobs.software import SoftwarePlan
 from keyquorum.jobs.transfer import upload, waiting
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import make_header
@@ -147,7 +148,7 @@ def prepare(
         nonce=secrets.token_hex(16),
         purposes=settings.purposes,
         options=replace(settings.options, delegate=owner.delegate),
-        provenance=read_statements(provenance, owner, subjects),
+        provenance=read_statements(provenance, owner, subjects, settings.prepared_data),
     )
     whole, private = manifest, b""
     if settings.private:
@@ -201,6 +202,7 @@ async def send(
     owner: LoadedKeys,
     prepared: PreparedJob,
     apart: Apart,
+    software: SoftwarePlan,
     key: DerivedKey,
     progress: ProgressCallback,
     confirmed: bool,
@@ -213,7 +215,7 @@ async def send(
     A bundle of at most ``small_bytes`` goes with the opening. ``committing`` is called before that is sent."""
     job, until = prepared.binding.job_id, prepared.manifest.not_after
     whole = prepared.whole or prepared.manifest
-    folder, subjects = prepared.bundle(*await apart.send(connection, job, whole, progress))
+    folder, subjects = prepared.bundle(*software.bundle(*await apart.send(connection, job, whole, progress)))
     if prepared.checkpoint is not None:
         await prepared.checkpoint.upload_for(connection, job, key, progress, until)
         small_bytes = 0  # a job whose bundle comes with its commit can go to a worker without its checkpoints
@@ -250,20 +252,23 @@ def _whole(bundle: EncryptedFolder) -> bytes:
     return data
 
 
-def read_statements(paths: Sequence[Path], owner: LoadedKeys, subjects: Sequence[Subject]) -> tuple[Provenance, ...]:
+def read_statements(
+    paths: Sequence[Path], owner: LoadedKeys, subjects: Sequence[Subject], of_data: Sequence[Provenance] = ()
+) -> tuple[Provenance, ...]:
     """The manifest's entries for the statements in ``paths``: one for each file of the bundle that has a statement.
+    The result also has the entries ``of_data`` sets, whose statements need not be in ``paths``.
 
     Raises :class:`RefusedError`: ``SIGNATURE…`` for a statement that ``owner`` did not sign, ``PROVENANCE`` for a
     statement about a file that is not in the bundle, or for two statements about the same file.
     """
-    out: dict[str, Provenance] = {}
+    out = {entry.subject: entry for entry in of_data}
     for path in paths:
         statement = ProvenanceStatement.verify(read_bytes(path, "provenance statement"), owner.identity.public)
         made = [subject.name for subject in subjects if subject.sha256 == statement.output_sha256]
-        if not made:
+        if not made and not any(statement.entry(entry.subject) == entry for entry in of_data):
             raise RefusedError(
                 Reason.PROVENANCE,
-                f"{path.name} is about a file that is not in the job's folder",
+                f"{path.name} is about a file that is not in the job's folder, and no data set carries it",
                 expected=f"a file with SHA-256 {statement.output_sha256}",
                 actual=f"none of the {len(subjects)} files has it",
                 next_step="Copy the prepared file into the folder without changing it, or leave the statement out.",

@@ -24,8 +24,7 @@ from keyquorum_core.changes.delegations import STORE, SUBMIT, Delegation, Delega
 from keyquorum_core.changes.owners import DataSetValue, JobCancellation, Notice, ServiceValue, open_owners
 from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.changes.topics import ROSTER
-from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import REVOCATIONS
@@ -128,14 +127,10 @@ class ChangesService(rpc.ChangesServicer):
         return answer
 
     async def _require_covered(self, delegation: Delegation, value: DataSetValue) -> None:
-        """The ledger knows neither key nor classification of the data set that has this name."""
-        try:
-            stored = await self._database.read(partial(catalogue.find, value.owner, value.name))
-        except StateError:
-            return
-        header = await asyncio.to_thread(DataSetHeader.open, stored.header)
-        # A member could take the name from data beyond its limits, and so end all its grants for good.
-        delegation.require_data(header)
+        """The ledger does not know the classifications of the data sets that have this name."""
+        for header in await self._database.read(partial(catalogue.headers_named, value.owner, value.name)):
+            # A member could take the name from data beyond its limits, and so end all its grants for good.
+            delegation.require_data(header)
 
     async def _check_transfer(self, peer: AuthenticatedPeer, request: pb.EnterChangeRequest) -> None:
         change, found = await asyncio.to_thread(transfers.open_transfer, request.content, self._fanout.roster)

@@ -7,13 +7,12 @@ from typing import Final
 from sqlalchemy import ColumnElement, func, select, true, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.data import retained_headers
+from keyquorum_coordinator.data import retained_headers, versions
 from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.services.tables import ServiceRow
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.index import durable_objects
-from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.datasets.header import DataSetDescription, DataSetHeader
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_runtime.blocks.layout import BlockLayout
@@ -29,20 +28,26 @@ def announce(
     session: Session,
     *,
     replaces: bool = False,
+    new_version: bool = False,
     may_replace: bool,
     unfinished: tuple[str, ...],
 ) -> pb.StoredDataSet:
     """Enter a data set, or replace its header by one of a later epoch. ``quota`` is in bytes for each owner.
     With ``replaces``, the header can have the same epoch. ``unfinished`` is as for :func:`kept_headers.keep`.
-    Without ``may_replace``, a replacement raises ``DELEGATION``.
+    Without ``may_replace``, a replacement raises ``DELEGATION``. With ``new_version``, the name may be in use.
 
     Raises ``EXISTS``, ``QUOTA``, ``UNKNOWN_KEY``, ``EPOCH`` and ``KEY_STATE``."""
     about = header.description
-    row = session.scalar(select(DataSetRow).filter_by(owner=about.owner, name=about.name))
-    if row is None and (row := session.get(DataSetRow, header.digest)) is not None:
+    row = session.get(DataSetRow, header.digest)
+    if row is None or row.name != about.name:
+        versions.require_room(header, session, new_version=new_version)
+    if row is not None and row.key_id != header.key_id:
+        step = f"Use the file that was sealed, or first run `keyquorum data remove {row.digest}`."
+        message = f"{about.owner} has another data set named {about.name}"
+        raise StateError(Reason.EXISTS, message, actual=row.digest, next_step=step)
+    if row is not None and row.name != about.name:
         row.name = about.name
         durable_objects.changed(session, durable_objects.DATA_SET, row.digest)
-    _check_same(header, row, session)
     if row is not None and not _is_later(header, row, replaces):
         return _message(row)
     # With a TLS key of the team, a former member could overwrite the only copy of the data's key.
@@ -65,27 +70,6 @@ def announce(
     session.add(row)
     durable_objects.changed(session, durable_objects.DATA_SET, row.digest)
     return _message(row)
-
-
-def _check_same(header: DataSetHeader, row: DataSetRow | None, session: Session) -> None:
-    about = header.description
-    # The usual advice, to remove the data set with this name, would delete the one that its owner now uses.
-    if row is not None and row.digest != header.digest and session.get(DataSetRow, header.digest) is not None:
-        raise StateError(
-            Reason.EXISTS,
-            f"this data set is stored only under its digest, because another one has the name {about.name}",
-            actual=row.digest,
-            next_step=f"To keep it, run `keyquorum data pull {header.digest} FILE` and `keyquorum data rewrap FILE`."
-            f" Then delete the stored copy with `keyquorum data remove {header.digest}`.",
-        )
-    if row is not None and (row.digest, row.key_id) != (header.digest, header.key_id):
-        raise StateError(
-            Reason.EXISTS,
-            f"{about.owner} has another data set named {about.name}",
-            actual=row.digest,
-            next_step=f"Seal this one under another name, or first run `keyquorum data remove {about.name}`. A running "
-            "service gets new data by another name and `keyquorum service update`.",
-        )
 
 
 def _may_not_replace(header: DataSetHeader) -> RefusedError:
@@ -138,24 +122,42 @@ def _check_quota(session: Session, owner: str, size: int, quota: int) -> None:
         )
 
 
-def named(owner: str, name: str) -> ColumnElement[bool]:
-    """Selects an owner's data set by its name or digest."""
-    # A member could give its data set the digest of another one as its name.
-    column = DataSetRow.digest if SHA256_HEX.fullmatch(name) else DataSetRow.name
-    return (DataSetRow.owner == owner) & (column == name)
+def named(owner: str, reference: str, session: Session) -> ColumnElement[bool]:
+    """Selects an owner's data set by its name, ``NAME@N`` or its digest."""
+    return (DataSetRow.owner == owner) & (DataSetRow.digest == versions.resolve(owner, reference, session))
 
 
 def find(owner: str, name: str, session: Session) -> pb.StoredDataSet:
-    """An owner's data set, by name or digest. Raises ``NOT_FOUND``, also for the data set of another owner."""
-    row = session.scalar(select(DataSetRow).where(named(owner, name)))
+    """An owner's data set, as for :func:`named`. Raises ``NOT_FOUND``, also for the data set of another owner."""
+    row = session.scalar(select(DataSetRow).where(named(owner, name, session)))
     if row is None:
         raise _missing(name)
     return _message(row)
 
 
+def with_version(stored: pb.StoredDataSet, session: Session) -> pb.StoredDataSet:
+    if not stored.listed_as:
+        stored.version = versions.number_of(DataSetHeader.open(stored.header), session)
+    return stored
+
+
+def headers_named(owner: str, name: str, session: Session) -> list[DataSetHeader]:
+    """The headers of all versions and unfinished uploads with this name."""
+    return list(map(DataSetHeader.open, session.scalars(select(DataSetRow.header).filter_by(owner=owner, name=name))))
+
+
+def headers_of_others(about: DataSetDescription, session: Session) -> list[DataSetHeader]:
+    """The headers with this name, if the name now means the data of another identity of its owner."""
+    newest = session.scalar(select(DataSetRow.header).where(named(about.owner, about.name, session)))
+    if newest is not None and DataSetHeader.open(newest).description.owner_identity == about.owner_identity:
+        return []
+    headers = headers_named(about.owner, about.name, session)
+    return [header for header in headers if header.description.owner_identity != about.owner_identity]
+
+
 def layout_of(owner: str | None, name: str, session: Session) -> BlockLayout:
     """As :func:`find`. Without an owner, ``name`` is the digest of any data set."""
-    where = DataSetRow.digest == name if owner is None else named(owner, name)
+    where = DataSetRow.digest == name if owner is None else named(owner, name, session)
     row = session.execute(select(DataSetRow.digest, DataSetRow.size, DataSetRow.header).where(where)).first()
     if row is None:
         raise _missing(name)
@@ -170,10 +172,14 @@ def header_of(digest: str, session: Session) -> DataSetHeader:
     return DataSetHeader.open(header)
 
 
-def page(owner: str, after: str, session: Session) -> pb.ListDataSetsResponse:
-    later = select(DataSetRow).where(DataSetRow.owner == owner, DataSetRow.name > after)
-    rows = list(session.scalars(later.order_by(DataSetRow.name).limit(_PAGE + 1)))
-    return pb.ListDataSetsResponse(data_sets=map(_message, rows[:_PAGE]), more=len(rows) > _PAGE)
+def page(owner: str, after: str, after_digest: str, session: Session) -> pb.ListDataSetsResponse:
+    is_later = DataSetRow.name > after
+    if after_digest:
+        is_later |= (DataSetRow.name == after) & (DataSetRow.digest > after_digest)
+    later = select(DataSetRow).where(DataSetRow.owner == owner, DataSetRow.name >= after, is_later)
+    rows = list(session.scalars(later.order_by(DataSetRow.name, DataSetRow.digest).limit(_PAGE + 1)))
+    listed = [with_version(_message(row), session) for row in rows[:_PAGE]]
+    return pb.ListDataSetsResponse(data_sets=listed, more=len(rows) > _PAGE)
 
 
 def mark(digest: str, complete: bool, session: Session) -> None:

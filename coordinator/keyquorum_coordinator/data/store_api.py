@@ -10,9 +10,11 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from keyquorum_coordinator.admin.revocations import RevocationsInForce
+from keyquorum_coordinator.api.access import require_owned
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.data.blocks import Blocks
+from keyquorum_coordinator.data.job_outputs import StoredOutputs, layout_of
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.jobs.stored.store import JobStore
@@ -25,8 +27,9 @@ from keyquorum_coordinator.storage.objects import ObjectStorage
 from keyquorum_core.changes.delegations import STORE
 from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.outputs import UnsignedHeader
 from keyquorum_core.encoding.names import SHA256_HEX
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1 import data_store_pb2_grpc as rpc
 from keyquorum_runtime.blocks.layout import BlockLayout
@@ -57,6 +60,7 @@ class DataStoreService(rpc.DataStoreServicer):
         self._jobs = jobs
         self._database = jobs.database
         self._objects = objects
+        self._outputs = StoredOutputs(jobs.database, objects)
         self._records = records
         self._clock = clock
         self._writing: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
@@ -91,7 +95,7 @@ class DataStoreService(rpc.DataStoreServicer):
             await self._revocations.check_signer(header.signer, sure=True)  # an heir can have retired too
             # A thief of the TLS key could send the header of an old file, which no longer opens.
             await self._check_epoch(header)
-        entry = await self._database.write(partial(announce, may_replace=may_replace))
+        entry = await self._database.write(partial(announce, may_replace=may_replace, new_version=request.new_version))
         await self._records.save(durable_objects.DATA_SET, header.digest)
         if is_replacing:
             with suppress(UnavailableError):  # the rewrap is done; the next one deletes them
@@ -115,31 +119,30 @@ class DataStoreService(rpc.DataStoreServicer):
         return False
 
     async def _free_name(self, header: DataSetHeader) -> None:
-        """If an earlier identity of the owner has a data set with this name, that one keeps only its digest."""
+        """If an earlier identity of the owner has data sets with this name, those keep only their digests."""
         about, name_holders = header.description, self._revocations.name_holders
-        try:
-            other = await self._header(about.owner, about.name)
-        except StateError:
-            return
-        earlier, own = other.description.owner_identity.fingerprint, about.owner_identity.fingerprint
-        if earlier == own or any(each.heir_fingerprint == own for each in await name_holders.steps(earlier)):
-            return
-        # Anyone who has the owner's TLS key can make an identity.
-        if await name_holders.has_name(about.owner, own):
-            await self._database.write(partial(catalogue.unname, other.digest))
+        own = about.owner_identity.fingerprint
+        for other in await self._database.read(partial(catalogue.headers_of_others, about)):
+            earlier = other.description.owner_identity.fingerprint
+            if any(each.heir_fingerprint == own for each in await name_holders.steps(earlier)):
+                continue
+            # Anyone who has the owner's TLS key can make an identity.
+            if await name_holders.has_name(about.owner, own):
+                await self._database.write(partial(catalogue.unname, other.digest))
 
     async def Get(self, request: pb.DataSetName, context: Context) -> pb.StoredDataSet:
         entry = await self._entry(request.name, context)
         # An owner that sees a rewrapped header no longer has the earlier epoch kept.
         header = await asyncio.to_thread(DataSetHeader.open, entry.header)
         await self._records.save_if_changed(durable_objects.DATA_SET, header.digest)
-        return entry
+        return await self._database.read(partial(catalogue.with_version, entry))
 
     async def _entry(self, name: str, context: Context) -> pb.StoredDataSet:
         return await self._database.read(partial(catalogue.find, peer_of(context).name, name))
 
     async def List(self, request: pb.ListDataSetsRequest, context: Context) -> pb.ListDataSetsResponse:
-        return await self._database.read(partial(catalogue.page, peer_of(context).name, request.after))
+        page = partial(catalogue.page, peer_of(context).name, request.after, request.after_digest)
+        return await self._database.read(page)
 
     async def ListBlocks(self, request: pb.DataSetName, context: Context) -> pb.ListBlocksResponse:
         present = await (await self._own(request.name, context)).present()
@@ -147,7 +150,7 @@ class DataStoreService(rpc.DataStoreServicer):
 
     async def Locate(self, request: pb.LocateBlockRequest, context: Context) -> pb.LocateBlockResponse:
         block = request.block
-        blocks = await (self._own(block.data_set, context) if request.write else self._readable(block, context))
+        blocks = await (self._to_write(block, context) if request.write else self._readable(block, context))
         if request.write:
             is_complete, root = await self._writable(block, blocks, context)
             # A data set can be whole before `Complete`, and its owner can have deleted its own file.
@@ -160,7 +163,7 @@ class DataStoreService(rpc.DataStoreServicer):
     async def Write(self, request_iterator: AsyncIterator[pb.BlockPiece], context: Context) -> pb.WriteBlockResponse:
         messages = aiter(request_iterator)
         block = (await anext(messages, pb.BlockPiece())).block
-        blocks = await self._own(block.data_set, context)
+        blocks = await self._to_write(block, context)
         await self._writable(block, blocks, context)
         async with self._writing.setdefault(peer_of(context).name, asyncio.Semaphore(_WRITES)):
             pieces, left = [], blocks.layout.size(block.index)
@@ -200,11 +203,39 @@ class DataStoreService(rpc.DataStoreServicer):
         )
         # The entry goes last, so that an interrupted removal can be repeated.
         await self._database.write(partial(catalogue.mark, blocks.layout.data_set, False))
+        if about.job is not None:
+            await self._outputs.forget(about.job, header.digest)
         await blocks.remove()
         await delete_header_copies(self._objects, header.digest)
         await self._database.write(partial(catalogue.forget, blocks.layout.data_set))
         await self._records.save(durable_objects.DATA_SET, header.digest)
         return pb.RemoveDataSetResponse()
+
+    async def AnnounceOutput(self, request: pb.JobOutput, context: Context) -> pb.AnnounceOutputResponse:
+        job = await self._jobs.held(request.job_id, peer_of(context).name)
+        header = await asyncio.to_thread(UnsignedHeader.parse, request.unsigned_header)
+        manifest = facts_of(job).manifest
+        header.require_of(manifest, job.job_id, self._config.cluster)
+        await self._outputs.announce(header, manifest, job.job_id)
+        return pb.AnnounceOutputResponse()
+
+    async def GetOutputs(self, request: pb.GetOutputsRequest, context: Context) -> pb.GetOutputsResponse:
+        job = require_owned(peer_of(context), await self._jobs.get(request.job_id))
+        headers = await self._outputs.headers(job.job_id)
+        return pb.GetOutputsResponse(unsigned_headers=[header.payload() for header in headers])
+
+    async def _to_write(self, block: pb.BlockName, context: Context) -> Blocks:
+        if peer_of(context).role == "worker":
+            return Blocks(self._objects, layout_of(await self._output(block, context)))
+        return await self._own(block.data_set, context)
+
+    async def _output(self, block: pb.BlockName, context: Context) -> UnsignedHeader:
+        """A worker writes only the outputs of the job that it holds, and only until they are signed."""
+        job = await self._jobs.held(block.job_id, peer_of(context).name)
+        header = await self._outputs.header(job.job_id, block.data_set)
+        if await self._outputs.is_data_set(header.digest):
+            raise RefusedError(Reason.ROLE, "only its owner may write a data set", expected="owner", actual="worker")
+        return header
 
     async def _header(self, owner: str, name: str) -> DataSetHeader:
         stored = await self._database.read(partial(catalogue.find, owner, name))
@@ -212,6 +243,8 @@ class DataStoreService(rpc.DataStoreServicer):
 
     async def _writable(self, block: pb.BlockName, blocks: Blocks, context: Context) -> tuple[bool, bytes]:
         """Check that the caller may write this block. Returns whether its set is complete, and its list's digest."""
+        if peer_of(context).role == "worker":
+            return False, bytes.fromhex((await self._output(block, context)).description.body_sha256)
         stored = await self._entry(blocks.layout.data_set, context)
         header = await asyncio.to_thread(DataSetHeader.open, stored.header)
         about = header.description

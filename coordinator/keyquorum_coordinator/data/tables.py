@@ -13,7 +13,7 @@ class DataSetRow(Base):
 
     __tablename__ = "data_sets"
     __table_args__ = (
-        Index("uq_data_sets_name", "owner", "name", unique=True),
+        Index("ix_data_sets_name", "owner", "name", "digest"),
         Index("ix_data_sets_epoch", "key_id", "epoch", "owner", "name"),
     )
 

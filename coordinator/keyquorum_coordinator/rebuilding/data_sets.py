@@ -22,7 +22,7 @@ from keyquorum_coordinator.storage.index.durable_objects import Tables, Thing
 from keyquorum_coordinator.storage.index.records import newest_number
 from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
-from keyquorum_core.changes.owners import data_set_topic, replaced
+from keyquorum_core.changes.owners import VERSIONS_SINCE, DataSetValue, data_set_topic, replaced
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -104,10 +104,10 @@ def _with_retained_headers(session: Session, thing: Thing, merged: Tables) -> Ta
 
 
 def _with_name(session: Session, merged: Tables, number: int, ledger: _Ledger) -> Tables:
-    """If another data set has the same name, the loser stays stored under its digest."""
+    """If another data set has the same name, the loser stays stored under its digest. Versions share a name."""
     row = _row(merged)
     holder = session.scalar(select(DataSetRow.digest).filter_by(owner=row["owner"], name=row["name"]))
-    if holder is None or holder == row["digest"]:
+    if holder is None or holder == row["digest"] or (row["name"] != row["digest"] and ledger.has_versions):
         return merged
     rival = Thing(durable_objects.DATA_SET, holder)
     rivals_claim = ledger.names(_row(durable_objects.rows_of(session, rival))), newest_number(session, rival)
@@ -132,9 +132,13 @@ class _Ledger:
     session: Session
     evidence: Evidence
 
+    @property
+    def has_versions(self) -> bool:
+        return self._state.roster is not None and self._state.roster.is_at_least(VERSIONS_SINCE)
+
     def names(self, row: _Row) -> bool:
         value = self._value(row)
-        return value is not None and value.value == row["digest"]
+        return value is not None and row["digest"] in DataSetValue.of(value.content).digests
 
     def is_still_stored(self, row: _Row) -> bool:
         """Whether it has its name and its objects. A removal deletes the objects before it writes its record."""
@@ -145,7 +149,11 @@ class _Ledger:
     def has_removed(self, row: _Row) -> bool:
         """Whether its name was removed after it was stored. A push enters the ledger only as its last step."""
         value = self._value(row)
-        return value is not None and not value.value and _is_since(value, row)
+        if value is None:
+            return False
+        if not (digests := DataSetValue.of(value.content).digests):
+            return _is_since(value, row)
+        return self.has_versions and row["digest"] not in digests and self.may_have_removed(row)
 
     def may_have_removed(self, row: _Row) -> bool:
         """Whether it can have been removed since it was stored. The ledger lacks the names of older rosters."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from sqlalchemy import delete, func, select
@@ -17,7 +17,7 @@ from keyquorum_coordinator.storage.index.durable_objects import Thing
 from keyquorum_coordinator.storage.index.records import newest_number
 from keyquorum_coordinator.storage.index.tables import LossRow, TopicRow
 from keyquorum_coordinator.storage.plain_sql import within
-from keyquorum_core.changes.owners import DataSetValue, ServiceValue, ended
+from keyquorum_core.changes.owners import DataSetValue, ListedGrant, ListedService, ServiceValue, ended
 from keyquorum_core.entries.types import ChangeEntry, ResultEntry, ResultOfRanks
 
 SHOWN_SECONDS: Final = 3 * 86400
@@ -85,13 +85,18 @@ def _listed(change: ChangeEntry, now: int, session: Session) -> Iterator[tuple[T
     state = TopicTable(within(session))
     value = DataSetValue.of(content) if change.kind == DataSetValue.KIND else ServiceValue.of(content)
     name = f"{value.owner}/{value.name}"
-    entries = value.grants if isinstance(value, DataSetValue) else value.services
-    running = [each.id for each in entries if each.not_after > now and not state.newest(ended(value.identity, each.id))]
+
+    def running(entries: Iterable[ListedGrant | ListedService]) -> list[str]:
+        in_date = (entry.id for entry in entries if entry.not_after > now)
+        return [entry_id for entry_id in in_date if not state.newest(ended(value.identity, entry_id))]
+
     if isinstance(value, ServiceValue):
         stored = select(ServiceRow.service_id).filter_by(owner=value.owner, name=value.name, revoked=False)
-        if running and session.scalar(stored.limit(1)) is None:
-            yield Thing(durable_objects.SERVICE, running[-1]), f"service {name}"
-    elif value.digest:
-        yield Thing(durable_objects.DATA_SET, value.digest), f"data set {name}"
-        for grant_id in running:
-            yield Thing(durable_objects.GRANT, grant_id), f"grant {grant_id} for {name}"
+        if (services := running(value.services)) and session.scalar(stored.limit(1)) is None:
+            yield Thing(durable_objects.SERVICE, services[-1]), f"service {name}"
+        return
+    for listed in value.versions:
+        reference = name if listed.digest == value.digest else f"{name}@{listed.version}"
+        yield Thing(durable_objects.DATA_SET, listed.digest), f"data set {reference}"
+        for grant_id in running(listed.grants):
+            yield Thing(durable_objects.GRANT, grant_id), f"grant {grant_id} for {reference}"

@@ -6,12 +6,13 @@ Custodians check all of this again. The checks here tell an owner at submission 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from sqlalchemy import func, or_, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.data import catalogue, retained_headers
+from keyquorum_coordinator.data import catalogue, retained_headers, versions
 from keyquorum_coordinator.data.sealing_tables import GrantRow
 from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
@@ -19,6 +20,7 @@ from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant, needs_grant, no_grant, require_usable
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.reference import DataReference
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -35,6 +37,20 @@ def may_decrypt(caller: str, digest: str, now: int, session: Session) -> bool:
     return any(Grant.peek(each).decrypt for each in session.scalars(query.where(GrantRow.not_after > now)))
 
 
+def _explain_other_version(caller: str, owner: str, reference: str, session: Session) -> None:
+    """Raises ``NOT_FOUND`` if the caller has a grant for another version of this name."""
+    query = select(DataSetRow.digest).filter_by(owner=owner, name=DataReference.parse(reference).name, complete=True)
+    granted = select(GrantRow.data_sha256).filter_by(grantee=caller, revoked=False)
+    digest = session.scalar(query.where(DataSetRow.digest.in_(granted)).order_by(DataSetRow.created_at.desc()).limit(1))
+    if digest is not None:
+        usable = f"{owner}/{versions.reference_to(digest, session)}"
+        raise StateError(
+            Reason.NOT_FOUND,
+            f"your grant is for {usable}, and {owner}/{reference} means another version",
+            next_step=f'Write "{usable}", or ask {owner} for a grant for the other version.',
+        )
+
+
 class Grants:
     """The grants in the database. ``caller`` is always the name of an owner."""
 
@@ -46,9 +62,12 @@ class Grants:
         """The header of a data set that is the caller's or was granted to it. Raises ``NOT_FOUND``."""
         granted = DataSetRow.digest.in_(select(GrantRow.data_sha256).filter_by(grantee=caller))
         query = select(DataSetRow.header).filter_by(complete=True)
-        query = query.where(catalogue.named(owner, name), or_(DataSetRow.owner == caller, granted))
-        header = await self._database.read(lambda session: session.scalar(query))
+        query = query.where(or_(DataSetRow.owner == caller, granted))
+        header = await self._database.read(
+            lambda session: session.scalar(query.where(catalogue.named(owner, name, session)))
+        )
         if header is None:
+            await self._database.read(partial(_explain_other_version, caller, owner, name))
             raise StateError(
                 Reason.NOT_FOUND,
                 f"{owner} has no data set {name}" + ("" if owner == caller else " with a grant for you"),
@@ -104,14 +123,18 @@ class Grants:
     async def page(self, caller: str, after: str) -> list[tuple[bytes, str, str, bool]]:
         """The next grants from or to the caller, by id: envelope, owner, the data's name, whether it is revoked."""
         query = (
-            select(GrantRow.envelope, GrantRow.owner, func.coalesce(DataSetRow.name, ""), GrantRow.revoked)
-            .outerjoin(DataSetRow, DataSetRow.digest == GrantRow.data_sha256)
+            select(GrantRow.envelope, GrantRow.owner, GrantRow.data_sha256, GrantRow.revoked)
             .where(or_(GrantRow.owner == caller, GrantRow.grantee == caller), GrantRow.grant_id > after)
             .order_by(GrantRow.grant_id)
             .limit(GRANTS_PER_PAGE)
         )
-        rows = await self._database.read(lambda session: session.execute(query).all())
-        return [(envelope, owner, name, revoked) for envelope, owner, name, revoked in rows]
+
+        def read(session: Session) -> list[tuple[bytes, str, str, bool]]:
+            rows = session.execute(query).all()
+            names = {digest: versions.reference_to(digest, session) for digest in {row.data_sha256 for row in rows}}
+            return [(envelope, owner, names[digest], revoked) for envelope, owner, digest, revoked in rows]
+
+        return await self._database.read(read)
 
     async def inputs(self, manifest: Manifest) -> list[pb.DataInput]:
         """The header of each data set of a job, with the newest grant that allows the job now.

@@ -100,7 +100,8 @@ class ReviewsService(rpc.ReviewsServicer):
         def enter(session: Session) -> None:
             if session.get(GrantRequestRow, asked.id) is not None:
                 return
-            if session.scalar(select(DataSetRow.digest).where(catalogue.named(asked.owner, asked.data))) is None:
+            named = catalogue.named(asked.owner, asked.data, session)
+            if session.scalar(select(DataSetRow.digest).where(named)) is None:
                 raise StateError(
                     Reason.NOT_FOUND, f"{asked.owner} has no data set {asked.data}", next_step="Ask for its name."
                 )

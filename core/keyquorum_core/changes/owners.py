@@ -6,6 +6,7 @@ of owners. It must be signed by that identity, by its new owner after a transfer
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar, Final, NamedTuple
 
@@ -22,10 +23,12 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.code import is_complete
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import REGIONS
-from keyquorum_core.encoding.names import JOB_ID, KEY_ID, PRINCIPAL
+from keyquorum_core.datasets.reference import MAX_VERSION
+from keyquorum_core.encoding.names import JOB_ID, KEY_ID, PRINCIPAL, SHA256_HEX
 from keyquorum_core.encoding.record_fields import (
     TRUE,
     KeyId,
+    Sha256,
     Time,
     check_members,
     integer,
@@ -44,11 +47,13 @@ __all__ = [
     "KINDS",
     "MAX_CHANGE",
     "MAX_LISTED",
+    "VERSIONS_SINCE",
     "CipherValue",
     "DataSetValue",
     "JobCancellation",
     "ListedGrant",
     "ListedService",
+    "ListedVersion",
     "Notice",
     "NoticeVersion",
     "OwnerValue",
@@ -58,6 +63,7 @@ __all__ = [
     "cipher_topic",
     "cleared",
     "data_set_topic",
+    "data_version",
     "ended",
     "granted",
     "judge_owners",
@@ -72,7 +78,9 @@ __all__ = [
 ]
 
 MAX_LISTED: Final = 1024
-"""The most grants of one data set, and services of one name, that can be in force together."""
+"""The most grants of one data set, and versions or services of one name, that can be in force together."""
+VERSIONS_SINCE: Final = "0.6"
+"""The minimum cluster version from which a name can have several versions."""
 MAX_CHANGE: Final = 1 << 20
 """The largest envelope, in bytes."""
 _ID: Final = text("[0-9a-f]{32}")
@@ -82,6 +90,14 @@ _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 def data_set_topic(identity: PublicIdentity, owner: str, name: str) -> Topic[str]:
     """Return the topic of a data set's name and grants. An identity has one for each owner's name that it controls."""
     return Topic(DataSetValue.KIND, f"{owner}/{name}", identity)
+
+
+def data_version(identity: PublicIdentity, owner: str, name: str, version: int) -> Topic[str]:
+    """Return the derived entry with the digest of ``NAME@N``, which is empty after that version's removal.
+
+    Version 1 has no such entry while its name has only changes without versions.
+    """
+    return Topic("data-version", f"{owner}/{name}@{version}", identity)
 
 
 def service_topic(identity: PublicIdentity, owner: str, name: str) -> Topic[str]:
@@ -211,18 +227,63 @@ class ListedGrant:
         return entrypoint == other_entrypoint or not comparable
 
 
+_GRANTS: Final = records(ListedGrant, MAX_LISTED)
+_KEY_OR_NONE: Final = optional(text(KEY_ID), "")
+_TAG_OR_NONE: Final = optional(text(SHA256_HEX), "")
+_NUMBER_OR_NONE: Final = optional(integer(1, MAX_VERSION), 0)
+
+
+@dataclass(frozen=True, slots=True)
+class ListedVersion:
+    """One version of a name, with its grants."""
+
+    version: Annotated[int, integer(1, MAX_VERSION)]
+    digest: Sha256
+    key_id: Annotated[str, _KEY_OR_NONE] = ""
+    """The key that the data set's headers name. ``digest`` does not cover it."""
+    grants: Annotated[tuple[ListedGrant, ...], _GRANTS] = ()
+    content_tag: Annotated[str, _TAG_OR_NONE] = ""
+    """A MAC of the plaintext and its labels, by which the person who pushed it recognises a repeated push."""
+
+    def __post_init__(self) -> None:
+        check_members(self, "version of a data set")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DataSetValue(OwnerValue):
-    """The data set that has this name, and its grants. ``digest`` is empty after it was removed."""
+    """The data sets that have this name, and their grants.
+
+    ``digest``, ``grants``, ``key_id``, ``version`` and ``content_tag`` describe the newest version. ``digest`` is empty
+    if all versions were removed, or if another identity of the owner has the newest one. A value without
+    ``last_version`` is in the format of release 0.5, and its data set counts as version 1.
+    """
 
     KIND: ClassVar[str] = "data-set"
 
     name: KeyId
     digest: Annotated[str, _DIGEST_OR_NONE]
-    grants: Annotated[tuple[ListedGrant, ...], records(ListedGrant, MAX_LISTED)] = ()
+    grants: Annotated[tuple[ListedGrant, ...], _GRANTS] = ()
     delegate: Annotated[Delegate | None, DELEGATE] = None
-    key_id: Annotated[str, optional(text(KEY_ID), "")] = ""
-    """The key that the data set's headers name. ``digest`` does not cover it."""
+    key_id: Annotated[str, _KEY_OR_NONE] = ""
+    version: Annotated[int, _NUMBER_OR_NONE] = 0
+    content_tag: Annotated[str, _TAG_OR_NONE] = ""
+    earlier: Annotated[tuple[ListedVersion, ...], optional(records(ListedVersion, MAX_LISTED, 1), ())] = ()
+    last_version: Annotated[int, _NUMBER_OR_NONE] = 0
+    """The highest number that was ever used."""
+
+    def __post_init__(self) -> None:
+        OwnerValue.__post_init__(self)
+        numbers = [listed.version for listed in self.versions]
+        if not self.last_version:
+            is_valid = not (self.version or self.content_tag or self.earlier)
+        elif self.digest:
+            is_valid = bool(self.version)
+        else:
+            is_valid = not (self.version or self.content_tag or self.key_id or self.grants)
+        is_ordered = numbers == sorted(set(numbers)) and max(numbers, default=0) <= self.highest
+        if not (is_valid and is_ordered and len(self.digests) == len(numbers)):
+            expected = "different digests, with ascending numbers up to last_version"
+            raise MalformedError(Reason.MALFORMED, "data-set: bad versions", expected=expected)
 
     @property
     def acting(self) -> Delegate | None:
@@ -233,51 +294,121 @@ class DataSetValue(OwnerValue):
         return data_set_topic(self.identity, self.owner, self.name)
 
     @property
+    def versions(self) -> tuple[ListedVersion, ...]:
+        """All versions, the oldest first."""
+        if not self.digest:
+            return self.earlier
+        return *self.earlier, ListedVersion(self.version or 1, self.digest, self.key_id, self.grants, self.content_tag)
+
+    @property
+    def highest(self) -> int:
+        """The highest number that was used, in either format."""
+        return self.last_version or int(bool(self.digest))
+
+    @property
+    def digests(self) -> set[str]:
+        return {listed.digest for listed in self.versions}
+
+    @property
+    def all_grants(self) -> tuple[ListedGrant, ...]:
+        return *(grant for listed in self.earlier for grant in listed.grants), *self.grants
+
+    @property
     def ids(self) -> set[str]:
-        return {grant.id for grant in self.grants}
+        return {grant.id for grant in self.all_grants}
+
+    def find(self, digest: str) -> ListedVersion | None:
+        return next((listed for listed in self.versions if listed.digest == digest), None)
+
+    def with_versions(self, versions: Iterable[ListedVersion], *, has_newest: bool = True) -> DataSetValue:
+        """Return this value with other versions. Without ``has_newest``, another identity has a newer one."""
+        earlier = sorted(versions, key=lambda listed: listed.version)
+        highest = max([self.highest, *(listed.version for listed in earlier)])
+        newest = earlier.pop() if earlier and has_newest else None
+        return replace(
+            self,
+            digest=newest.digest if newest else "",
+            grants=newest.grants if newest else (),
+            key_id=newest.key_id if newest else "",
+            version=newest.version if newest else 0,
+            content_tag=newest.content_tag if newest else "",
+            earlier=tuple(earlier),
+            last_version=highest,
+        )
 
     def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         current = state.newest(self.topic)
-        digest_before = self.topic.read(current)
+        previous = None if current is None else self.of(current.content)
+        # A new owner could hide grants from a removal, under another digest, and then move them back.
+        inherited = {digest: set(grants) for digest, grants in previous._grants_by_digest()} if previous else {}
         if self.delegate is not None:
-            delegation = _storing(self, self.delegate, state)
-            delegation.require_name(self.name)
-            require_not_removed(state, self.owner, self.identity, delegation)
-            # A member could have the team's next rewrap move the data to another key.
-            if (
-                current is not None
-                and digest_before == self.digest != ""
-                and self.of(current.content).key_id != self.key_id
-            ):
-                raise RefusedError(Reason.DELEGATION, "a member cannot change the key of a data set that has a name")
-            # A member could bring back a grant that the owner has signed, and has not listed.
-            if self.grants and set(self.grants) != self._inherited(state):
-                raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")
+            self._check_member(self.delegate, previous, inherited, state)
         derived = dict(OwnerValue.effect(self, change, state).derived_entries)
-        if not self.digest or (current is not None and digest_before != self.digest):
+        derived |= self._version_entries(previous, state)
+        digests = self.digests
+        if not digests or (previous is not None and (not previous.digests or previous.digests - digests)):
             derived[replaced(self.identity, self.owner, self.name)] = ""
-        inherited = self._inherited(state) if self.grants else set()
-        # A grantee chooses the date of its request. An early one would keep its wider grant of release 0.2 alive.
-        for time, to in sorted(
-            (max(grant.issued_at, change.issued_at), grant.to) for grant in self.grants if grant not in inherited
-        ):
-            topic = granted(self.identity, self.digest, to)
-            # Clients find the list by this derived entry's change. With a late date, a previous owner could keep it at
-            # a decoy.
-            derived[topic] = str(max(time, value_of_topic(topic, state)))
-        if self.signer is not None:
-            # The ledger has no grants, so the custodian compares their signers with this derived entry.
-            for grant in self.grants:
-                if grant not in inherited:
-                    derived[listed_by(self.identity, grant.id)] = self.signer.fingerprint
+        for digest, grants in self._grants_by_digest():
+            added = [grant for grant in grants if grant not in inherited.get(digest, ())]
+            # A grantee chooses the date of its request. An early one would keep its wider grant of release 0.2 alive.
+            for time, to in sorted((max(grant.issued_at, change.issued_at), grant.to) for grant in added):
+                topic = granted(self.identity, digest, to)
+                # Clients find the list by this derived entry's change. With a late date, a previous owner could keep it
+                # at a decoy.
+                derived[topic] = str(max(time, value_of_topic(topic, state)))
+            if self.signer is not None:
+                # The ledger has no grants, so the custodian compares their signers with this derived entry.
+                derived |= {listed_by(self.identity, grant.id): self.signer.fingerprint for grant in added}
         return Effect(self.topic, change.digest, self.digest, derived)
 
-    def _inherited(self, state: LedgerState) -> set[ListedGrant]:
-        if (current := state.newest(self.topic)) is None:
-            return set()
-        previous = self.of(current.content)
-        # A new owner could hide grants from a removal, under another digest, and then move them back.
-        return set(previous.grants) if previous.digest == self.digest else set()
+    def _grants_by_digest(self) -> list[tuple[str, tuple[ListedGrant, ...]]]:
+        """A value in the format of release 0.5 can have grants without a digest."""
+        return [*((listed.digest, listed.grants) for listed in self.earlier), (self.digest, self.grants)]
+
+    def _check_member(
+        self,
+        delegate: Delegate,
+        previous: DataSetValue | None,
+        inherited: dict[str, set[ListedGrant]],
+        state: LedgerState,
+    ) -> None:
+        delegation = _storing(self, delegate, state)
+        delegation.require_name(self.name)
+        require_not_removed(state, self.owner, self.identity, delegation)
+        keys = {listed.digest: listed.key_id for listed in previous.versions} if previous else {}
+        # A member could have the team's next rewrap move the data to another key.
+        if any(listed.key_id != keys.get(listed.digest, listed.key_id) for listed in self.versions):
+            raise RefusedError(Reason.DELEGATION, "a member cannot change the key of a data set that has a name")
+        for digest, grants in self._grants_by_digest():
+            # A member could bring back a grant that the owner has signed, and has not listed.
+            if grants and set(grants) != inherited.get(digest):
+                raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")
+
+    def _version_entries(self, previous: DataSetValue | None, state: LedgerState) -> dict[Topic, str]:
+        """Check the numbers, and return the derived entries :func:`data_version` that change."""
+        if state.roster is None or not state.roster.is_at_least(VERSIONS_SINCE):
+            # Release 0.5 rejects such a change, and all custodians must judge alike.
+            if self.last_version:
+                message = f"versions of data sets need a minimum cluster version of {VERSIONS_SINCE}"
+                raise RefusedError(Reason.UNSUPPORTED, message)
+            return {}
+        before = {listed.version: listed.digest for listed in previous.versions} if previous else {}
+        after = {listed.version: listed.digest for listed in self.versions}
+        used = previous.highest if previous else 0
+        # A later change could use the forgotten numbers again.
+        if self.highest < used:
+            raise RefusedError(Reason.STATE, f"this change forgets that {self.name} has had version {used}")
+        # A member could give NAME@N to other data, which jobs would then read.
+        if any(number <= used and before.get(number) != digest for number, digest in after.items()):
+            raise RefusedError(Reason.STATE, f"this change uses a version number of {self.name} again")
+        if not self.last_version:
+            return {}
+        recorded = before if previous is not None and previous.last_version else {}
+        return {
+            data_version(self.identity, self.owner, self.name, number): after.get(number, "")
+            for number in sorted(before | after)
+            if recorded.get(number) != after.get(number, "")
+        }
 
 
 @dataclass(frozen=True, slots=True)

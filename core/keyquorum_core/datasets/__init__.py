@@ -2,9 +2,11 @@
 
 - ``sealing_key``: the key pair of each seed, and the signed public keys of an epoch
 - ``header``: describes a data set, and holds its key in one sealed part for each seed
+- ``reference``: ``NAME``, ``NAME@N`` or a digest
 - ``body``: the encrypted content, its digest, and the file around it
 - ``listing``: the names and sizes of the files in a sealed folder
 - ``parts``: the opened parts in the custodians' answers, and how they give the key
+- ``outputs``: the labels and the unsigned header of a job's output
 - ``code``: the digest of everything that a job's owner chooses
 - ``grant``: the owner's permission for another owner's jobs, and its revocation
 - ``request``: a request for a grant

@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from io import RawIOBase
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -151,7 +151,7 @@ class CommittedBody(RawIOBase):
 
 def encrypt_blocks(
     key: bytes, source: ByteSource, buffers: Iterable[memoryview], first: int = 0
-) -> Iterator[memoryview]:
+) -> Generator[memoryview]:
     """Encrypts ``source``, and yields each block in the next of ``buffers``, which have :data:`BLOCK_BYTES` each.
 
     To continue at block ``first``, the source must be at :func:`plaintext_before`. The nonces follow from the key, so a

@@ -13,7 +13,7 @@ import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Annotated, ClassVar, Final
+from typing import Annotated, ClassVar, Final, Protocol
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -23,7 +23,7 @@ from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity
 from keyquorum_core.datasets.sealing_key import MAX_SEEDS, SealingKey
 from keyquorum_core.derivation import hkdf_sha256
-from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL
 from keyquorum_core.encoding.record_fields import (
     Cluster,
     Count,
@@ -40,9 +40,12 @@ from keyquorum_core.encoding.record_fields import (
 )
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.provenance import Provenance
 
 HEADER_TYPE: Final = "application/vnd.keyquorum.data-set.v1+json"
 MAX_HEADER: Final = 256 << 10
+MAX_DESCRIPTION: Final = 11 << 10
+"""A description of this many bytes fits into every header, also with a second identity as its signer."""
 PART_BYTES: Final = 32
 REGIONS: Final = texts(text("[A-Z]{2}|[a-z0-9-]{2,32}"), 64)
 _MAX_ENVELOPE: Final = 28 << 10
@@ -71,6 +74,10 @@ class DataSetDescription(JsonRecord):
     body_sha256: Sha256 = "0" * 64
     block_hash: Annotated[str | None, optional(one_of(("blake3",)))] = None
     """The hash of the body's blocks, if it is not SHA-256. Release 0.2 cannot read it."""
+    job: Annotated[str | None, optional(text(JOB_ID))] = None
+    """The job whose output this is."""
+    provenance: Annotated[Provenance | None, optional(nested(Provenance))] = None
+    """The summary of the statement about a prepared table. Its subject is the data set's name."""
 
     @property
     def digest(self) -> str:
@@ -206,7 +213,18 @@ class SealedBodyKey:
     table: bytes = field(repr=False)
 
 
-def seal_key(description: DataSetDescription, body_key: bytes, to: SealingKey) -> SealedBodyKey:
+class EpochPublicKeys(Protocol):
+    """The public key of each seed of an epoch, as in a :class:`SealingKey`."""
+
+    @property
+    def key_id(self) -> str: ...
+    @property
+    def epoch(self) -> int: ...
+    @property
+    def publics(self) -> tuple[bytes, ...]: ...
+
+
+def seal_key(description: DataSetDescription, body_key: bytes, to: EpochPublicKeys) -> SealedBodyKey:
     """Seals ``body_key`` (32 bytes) to an epoch, with new random parts."""
     binding = _binding(description.digest, to.key_id, to.epoch)
     parts = [secrets.token_bytes(PART_BYTES) for _ in to.publics]

@@ -9,13 +9,13 @@ from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
+from keyquorum_core.datasets.reference import REFERENCE
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.record_fields import (
     Bool,
     Cluster,
     Count,
     JsonRecord,
-    KeyId,
     Sha256,
     Time,
     binary,
@@ -56,7 +56,7 @@ class GrantRequest(JsonRecord, SignedRecord):
     sender_hpke: Annotated[bytes, binary(24 << 10)] = field(repr=False)
     owner: Annotated[str, text(PRINCIPAL)]
     owner_identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
-    data: KeyId
+    data: Annotated[str, REFERENCE]
     issued_at: Time
     sealed_key: Annotated[bytes, binary(24 << 10)] = field(repr=False)
     code_size: Annotated[int, integer(1, MAX_CODE)]

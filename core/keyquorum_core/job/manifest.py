@@ -245,7 +245,7 @@ class Manifest:
     purposes: Annotated[tuple[str, ...], sequence(_WORD, 16, unique=True)] = ()
     """The purposes of the job, as labels that policies use (1–32 of a–z, 0–9, ``-``). The list may be empty."""
     provenance: Annotated[tuple[Provenance, ...], records(Provenance, MAX_PROVENANCE)] = ()
-    """The files that were prepared, and how."""
+    """The files that were prepared, and how. A prepared data set is named by its path."""
     options: Annotated[JobOptions, _OPTIONS] = field(default_factory=JobOptions)
 
     def __post_init__(self) -> None:
@@ -261,7 +261,7 @@ class Manifest:
         for purpose in self.purposes:
             if purpose in KEY_PURPOSES:
                 raise _bad("this purpose is only for key requests", "another word", purpose)
-        _check_provenance(self.provenance, self.subjects)
+        _check_provenance(self.provenance, {*(subject.name for subject in self.subjects), *self.options.data})
         if self.options.private:
             _check_private(self)
         if "+" not in suite_of(self.owner_hpke):  # a nested key is checked when it is used: a reader may lack liboqs
@@ -303,17 +303,27 @@ class Manifest:
 
     @property
     def software_id(self) -> str:
-        """The name of the job's packages or image in a worker's cache, or empty. The name is unique to this owner and
-        epoch."""
+        """By this name, the coordinator finds a worker that has probably installed the job's packages or image. It is
+        empty without those, and shows nothing that a private manifest hides."""
+        return self._name_software(self.options.blocks)
+
+    @property
+    def software_digest(self) -> str:
+        """The name of an installation of the job's packages or image, or empty. It is unique to this owner and epoch,
+        and needs the whole manifest."""
+        return self._name_software(
+            [[file.name, file.digest] for file in self.subjects if file.name.startswith(SOFTWARE)]
+        )
+
+    def _name_software(self, content: str | list[list[str]]) -> str:
         name = self.options.image or self.options.packages
         if not name:
             return ""
-        files = [[each.name, each.digest] for each in self.subjects if each.name.startswith(SOFTWARE)]
         user = self.owner_identity.fingerprint
         # By naming its digests, a delegate could get a colleague's software, or that of an heir's other team.
         if self.delegate is not None:
             user = f"{self.owner}/{self.delegate.digest(self.owner_identity)}"
-        return subject(jcs.dumps([user, self.key_id, self.epoch, name, files])).hex()
+        return subject(jcs.dumps([user, self.key_id, self.epoch, name, content])).hex()
 
 
 def _check_subjects(subjects: tuple[Subject, ...]) -> None:
@@ -340,13 +350,14 @@ def _check_private(manifest: Manifest) -> None:
         raise _bad("a private manifest names no private part", f"the subject {PRIVATE}")
 
 
-def _check_provenance(entries: tuple[Provenance, ...], subjects: tuple[Subject, ...]) -> None:
+def _check_provenance(entries: tuple[Provenance, ...], names: set[str]) -> None:
     if len({entry.subject for entry in entries}) != len(entries):
         raise _bad("bad provenance", "at most one entry for each file")
-    names = {subject.name for subject in subjects}
     for entry in entries:
         if entry.subject not in names:
-            raise _bad("provenance of an unknown file", "one of the subjects", ascii(entry.subject[:80]))
+            raise _bad(
+                "provenance of an unknown file", "a subject, or the path of a data set", ascii(entry.subject[:80])
+            )
 
 
 def _check_times(not_before: int, not_after: int, issued_at: int, longest: int) -> None:

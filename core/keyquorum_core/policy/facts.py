@@ -18,6 +18,7 @@ from typing import Final
 from keyquorum_core.datasets.header import DataSetDescription
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.manifest import Manifest, job_id, lifetime, payload
+from keyquorum_core.job.provenance import Provenance
 from keyquorum_core.policy.schema import PRINCIPALS, RESOURCES
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.key_request import KeyRequest
@@ -383,27 +384,30 @@ class DataFacts:
     export_control: str = ""
     regions: tuple[str, ...] = ()
     purposes: tuple[str, ...] = ()
+    provenance: Provenance | None = None
+    """Not an attribute: it decides how the job of :meth:`applied_to` was prepared."""
 
     @staticmethod
     def of(about: DataSetDescription) -> DataFacts:
-        return DataFacts(
-            about.name, about.owner, about.classification, about.export_control, about.regions, about.purposes
-        )
+        labels = about.classification, about.export_control, about.regions, about.purposes
+        return DataFacts(about.name, about.owner, *labels, about.provenance)
 
     @property
     def entity(self) -> Entity:
-        return Entity("Data", f"{self.owner}/{self.name}", dict(vars(self)))
+        attrs = {name: value for name, value in vars(self).items() if name != "provenance"}
+        return Entity("Data", f"{self.owner}/{self.name}", attrs)
 
     def applied_to(self, job: JobFacts) -> JobFacts:
         """The job as if this data set were its only file. Its owner cannot then choose a milder classification."""
+        stated = self.provenance
         return replace(
             job,
             classification=self.classification,
             export_control=self.export_control,
-            prepared=(),
-            unprepared=(self.name,),
+            prepared=(self.name,) if stated else (),
+            unprepared=() if stated else (self.name,),
             private=False,
-            pipelines=(),
-            columns=(),
-            epsilon_micro=0,
+            pipelines=(stated.pipeline_sha256,) if stated else (),
+            columns=stated.columns if stated else (),
+            epsilon_micro=stated.epsilon_micro if stated else 0,
         )

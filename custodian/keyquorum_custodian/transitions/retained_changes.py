@@ -89,7 +89,7 @@ def _restricts_list(tag: str, entry: InForce, in_log: InForce) -> bool:
         # These two derived entries revoke grants of release 0.2, which are in no list. Such a grant needs its data
         # set's digest.
         if is_grant_time(entry):
-            return lost.digest == in_log.value
+            return bool(lost.digests & owners.DataSetValue.of(in_log.content).digests)
         if tag == owners.replaced(lost.identity, lost.owner, lost.name).tag:
             return True
     return any(tag == owners.ended(present.identity, listed_id).tag for listed_id in present.ids)

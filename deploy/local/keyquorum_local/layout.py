@@ -43,7 +43,7 @@ from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.enrolment import open_card
-from keyquorum_core.operators.roster import RELEASE, Roster, peek_roster, sign_roster
+from keyquorum_core.operators.roster import NEWEST_RELEASE, Roster, peek_roster, sign_roster
 from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_core.policy.bundle import POLICY_KIND, PolicyBundle
 from keyquorum_core.quorum import Quorum, load_quorum_document
@@ -397,7 +397,7 @@ def _sign_roster(layout: Layout, operator: Identity, quorum: Mapping[str, object
         coordinator_tls=((layout.coordinator / "tls-cert.pem").read_text(),),
         log_key=LogKeys.parse((layout.coordinator / "log.vkey").read_text().strip()),
         log_url=log_url,
-        oldest_release=RELEASE,
+        oldest_release=NEWEST_RELEASE,
     )
     pinned = {"ops": base64.b64encode(operator.public.to_bytes()).decode()}
     operators = json.dumps({"threshold": 1, "operators": pinned}).encode()

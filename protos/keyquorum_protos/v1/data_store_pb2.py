@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$keyquorum_protos/v1/data_store.proto\x12\x0ckeyquorum.v1\"7\n\x13\x41nnounceDataRequest\x12\x0e\n\x06header\x18\x01 \x01(\x0c\x12\x10\n\x08replaces\x18\x02 \x01(\x08\"-\n\x0b\x44\x61taSetName\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08\x64\x65letion\x18\x02 \x01(\x0c\"X\n\rStoredDataSet\x12\x0e\n\x06header\x18\x01 \x01(\x0c\x12\x10\n\x08\x63omplete\x18\x02 \x01(\x08\x12\x12\n\ncreated_at\x18\x03 \x01(\x04\x12\x11\n\tlisted_as\x18\x04 \x01(\t\"$\n\x13ListDataSetsRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\t\"T\n\x14ListDataSetsResponse\x12.\n\tdata_sets\x18\x01 \x03(\x0b\x32\x1b.keyquorum.v1.StoredDataSet\x12\x0c\n\x04more\x18\x02 \x01(\x08\"\x17\n\x15RemoveDataSetResponse\"L\n\tBlockName\x12\x10\n\x08\x64\x61ta_set\x18\x01 \x01(\t\x12\r\n\x05index\x18\x02 \x01(\r\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x0c\x12\x0e\n\x06job_id\x18\x04 \x01(\t\"=\n\x12ListBlocksResponse\x12\'\n\x06\x62locks\x18\x01 \x03(\x0b\x32\x17.keyquorum.v1.BlockName\"\x87\x01\n\x12LocateBlockRequest\x12&\n\x05\x62lock\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BlockName\x12\r\n\x05write\x18\x02 \x01(\x08\x12\x13\n\x0bsends_check\x18\x03 \x01(\x08\x12%\n\x04\x61lso\x18\x04 \x03(\x0b\x32\x17.keyquorum.v1.BlockName\"0\n\x13LocateBlockResponse\x12\x0b\n\x03url\x18\x01 \x01(\t\x12\x0c\n\x04\x61lso\x18\x02 \x03(\t\"B\n\nBlockPiece\x12&\n\x05\x62lock\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BlockName\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\"\x14\n\x12WriteBlockResponse2\x91\x05\n\tDataStore\x12J\n\x08\x41nnounce\x12!.keyquorum.v1.AnnounceDataRequest\x1a\x1b.keyquorum.v1.StoredDataSet\x12I\n\nListBlocks\x12\x19.keyquorum.v1.DataSetName\x1a .keyquorum.v1.ListBlocksResponse\x12M\n\x06Locate\x12 .keyquorum.v1.LocateBlockRequest\x1a!.keyquorum.v1.LocateBlockResponse\x12\x45\n\x05Write\x12\x18.keyquorum.v1.BlockPiece\x1a .keyquorum.v1.WriteBlockResponse(\x01\x12;\n\x04Read\x12\x17.keyquorum.v1.BlockName\x1a\x18.keyquorum.v1.BlockPiece0\x01\x12\x42\n\x08\x43omplete\x12\x19.keyquorum.v1.DataSetName\x1a\x1b.keyquorum.v1.StoredDataSet\x12=\n\x03Get\x12\x19.keyquorum.v1.DataSetName\x1a\x1b.keyquorum.v1.StoredDataSet\x12M\n\x04List\x12!.keyquorum.v1.ListDataSetsRequest\x1a\".keyquorum.v1.ListDataSetsResponse\x12H\n\x06Remove\x12\x19.keyquorum.v1.DataSetName\x1a#.keyquorum.v1.RemoveDataSetResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$keyquorum_protos/v1/data_store.proto\x12\x0ckeyquorum.v1\"L\n\x13\x41nnounceDataRequest\x12\x0e\n\x06header\x18\x01 \x01(\x0c\x12\x10\n\x08replaces\x18\x02 \x01(\x08\x12\x13\n\x0bnew_version\x18\x03 \x01(\x08\"4\n\tJobOutput\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12\x17\n\x0funsigned_header\x18\x02 \x01(\x0c\"\x18\n\x16\x41nnounceOutputResponse\"#\n\x11GetOutputsRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\".\n\x12GetOutputsResponse\x12\x18\n\x10unsigned_headers\x18\x01 \x03(\x0c\"-\n\x0b\x44\x61taSetName\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08\x64\x65letion\x18\x02 \x01(\x0c\"i\n\rStoredDataSet\x12\x0e\n\x06header\x18\x01 \x01(\x0c\x12\x10\n\x08\x63omplete\x18\x02 \x01(\x08\x12\x12\n\ncreated_at\x18\x03 \x01(\x04\x12\x11\n\tlisted_as\x18\x04 \x01(\t\x12\x0f\n\x07version\x18\x05 \x01(\r\":\n\x13ListDataSetsRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\t\x12\x14\n\x0c\x61\x66ter_digest\x18\x02 \x01(\t\"T\n\x14ListDataSetsResponse\x12.\n\tdata_sets\x18\x01 \x03(\x0b\x32\x1b.keyquorum.v1.StoredDataSet\x12\x0c\n\x04more\x18\x02 \x01(\x08\"\x17\n\x15RemoveDataSetResponse\"L\n\tBlockName\x12\x10\n\x08\x64\x61ta_set\x18\x01 \x01(\t\x12\r\n\x05index\x18\x02 \x01(\r\x12\x0e\n\x06\x64igest\x18\x03 \x01(\x0c\x12\x0e\n\x06job_id\x18\x04 \x01(\t\"=\n\x12ListBlocksResponse\x12\'\n\x06\x62locks\x18\x01 \x03(\x0b\x32\x17.keyquorum.v1.BlockName\"\x87\x01\n\x12LocateBlockRequest\x12&\n\x05\x62lock\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BlockName\x12\r\n\x05write\x18\x02 \x01(\x08\x12\x13\n\x0bsends_check\x18\x03 \x01(\x08\x12%\n\x04\x61lso\x18\x04 \x03(\x0b\x32\x17.keyquorum.v1.BlockName\"0\n\x13LocateBlockResponse\x12\x0b\n\x03url\x18\x01 \x01(\t\x12\x0c\n\x04\x61lso\x18\x02 \x03(\t\"B\n\nBlockPiece\x12&\n\x05\x62lock\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BlockName\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\"\x14\n\x12WriteBlockResponse2\xb3\x06\n\tDataStore\x12J\n\x08\x41nnounce\x12!.keyquorum.v1.AnnounceDataRequest\x1a\x1b.keyquorum.v1.StoredDataSet\x12I\n\nListBlocks\x12\x19.keyquorum.v1.DataSetName\x1a .keyquorum.v1.ListBlocksResponse\x12M\n\x06Locate\x12 .keyquorum.v1.LocateBlockRequest\x1a!.keyquorum.v1.LocateBlockResponse\x12\x45\n\x05Write\x12\x18.keyquorum.v1.BlockPiece\x1a .keyquorum.v1.WriteBlockResponse(\x01\x12;\n\x04Read\x12\x17.keyquorum.v1.BlockName\x1a\x18.keyquorum.v1.BlockPiece0\x01\x12\x42\n\x08\x43omplete\x12\x19.keyquorum.v1.DataSetName\x1a\x1b.keyquorum.v1.StoredDataSet\x12=\n\x03Get\x12\x19.keyquorum.v1.DataSetName\x1a\x1b.keyquorum.v1.StoredDataSet\x12M\n\x04List\x12!.keyquorum.v1.ListDataSetsRequest\x1a\".keyquorum.v1.ListDataSetsResponse\x12H\n\x06Remove\x12\x19.keyquorum.v1.DataSetName\x1a#.keyquorum.v1.RemoveDataSetResponse\x12O\n\x0e\x41nnounceOutput\x12\x17.keyquorum.v1.JobOutput\x1a$.keyquorum.v1.AnnounceOutputResponse\x12O\n\nGetOutputs\x12\x1f.keyquorum.v1.GetOutputsRequest\x1a .keyquorum.v1.GetOutputsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,29 +32,37 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'keyquorum_protos.v1.data_st
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_ANNOUNCEDATAREQUEST']._serialized_start=54
-  _globals['_ANNOUNCEDATAREQUEST']._serialized_end=109
-  _globals['_DATASETNAME']._serialized_start=111
-  _globals['_DATASETNAME']._serialized_end=156
-  _globals['_STOREDDATASET']._serialized_start=158
-  _globals['_STOREDDATASET']._serialized_end=246
-  _globals['_LISTDATASETSREQUEST']._serialized_start=248
-  _globals['_LISTDATASETSREQUEST']._serialized_end=284
-  _globals['_LISTDATASETSRESPONSE']._serialized_start=286
-  _globals['_LISTDATASETSRESPONSE']._serialized_end=370
-  _globals['_REMOVEDATASETRESPONSE']._serialized_start=372
-  _globals['_REMOVEDATASETRESPONSE']._serialized_end=395
-  _globals['_BLOCKNAME']._serialized_start=397
-  _globals['_BLOCKNAME']._serialized_end=473
-  _globals['_LISTBLOCKSRESPONSE']._serialized_start=475
-  _globals['_LISTBLOCKSRESPONSE']._serialized_end=536
-  _globals['_LOCATEBLOCKREQUEST']._serialized_start=539
-  _globals['_LOCATEBLOCKREQUEST']._serialized_end=674
-  _globals['_LOCATEBLOCKRESPONSE']._serialized_start=676
-  _globals['_LOCATEBLOCKRESPONSE']._serialized_end=724
-  _globals['_BLOCKPIECE']._serialized_start=726
-  _globals['_BLOCKPIECE']._serialized_end=792
-  _globals['_WRITEBLOCKRESPONSE']._serialized_start=794
-  _globals['_WRITEBLOCKRESPONSE']._serialized_end=814
-  _globals['_DATASTORE']._serialized_start=817
-  _globals['_DATASTORE']._serialized_end=1474
+  _globals['_ANNOUNCEDATAREQUEST']._serialized_end=130
+  _globals['_JOBOUTPUT']._serialized_start=132
+  _globals['_JOBOUTPUT']._serialized_end=184
+  _globals['_ANNOUNCEOUTPUTRESPONSE']._serialized_start=186
+  _globals['_ANNOUNCEOUTPUTRESPONSE']._serialized_end=210
+  _globals['_GETOUTPUTSREQUEST']._serialized_start=212
+  _globals['_GETOUTPUTSREQUEST']._serialized_end=247
+  _globals['_GETOUTPUTSRESPONSE']._serialized_start=249
+  _globals['_GETOUTPUTSRESPONSE']._serialized_end=295
+  _globals['_DATASETNAME']._serialized_start=297
+  _globals['_DATASETNAME']._serialized_end=342
+  _globals['_STOREDDATASET']._serialized_start=344
+  _globals['_STOREDDATASET']._serialized_end=449
+  _globals['_LISTDATASETSREQUEST']._serialized_start=451
+  _globals['_LISTDATASETSREQUEST']._serialized_end=509
+  _globals['_LISTDATASETSRESPONSE']._serialized_start=511
+  _globals['_LISTDATASETSRESPONSE']._serialized_end=595
+  _globals['_REMOVEDATASETRESPONSE']._serialized_start=597
+  _globals['_REMOVEDATASETRESPONSE']._serialized_end=620
+  _globals['_BLOCKNAME']._serialized_start=622
+  _globals['_BLOCKNAME']._serialized_end=698
+  _globals['_LISTBLOCKSRESPONSE']._serialized_start=700
+  _globals['_LISTBLOCKSRESPONSE']._serialized_end=761
+  _globals['_LOCATEBLOCKREQUEST']._serialized_start=764
+  _globals['_LOCATEBLOCKREQUEST']._serialized_end=899
+  _globals['_LOCATEBLOCKRESPONSE']._serialized_start=901
+  _globals['_LOCATEBLOCKRESPONSE']._serialized_end=949
+  _globals['_BLOCKPIECE']._serialized_start=951
+  _globals['_BLOCKPIECE']._serialized_end=1017
+  _globals['_WRITEBLOCKRESPONSE']._serialized_start=1019
+  _globals['_WRITEBLOCKRESPONSE']._serialized_end=1039
+  _globals['_DATASTORE']._serialized_start=1042
+  _globals['_DATASTORE']._serialized_end=1861
 # @@protoc_insertion_point(module_scope)

@@ -24,22 +24,102 @@ class AnnounceDataRequest(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     REPLACES_FIELD_NUMBER: _builtins.int
+    NEW_VERSION_FIELD_NUMBER: _builtins.int
     header: _builtins.bytes
     replaces: _builtins.bool
     """The header also replaces one of the same epoch."""
+    new_version: _builtins.bool
+    """Other data sets may have this name, because the owner means a new version of it."""
     def __init__(
         self,
         *,
         header: _builtins.bytes = ...,
         replaces: _builtins.bool = ...,
+        new_version: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "replaces", b"replaces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "new_version", b"new_version", "replaces", b"replaces"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AnnounceDataRequest: _TypeAlias = AnnounceDataRequest  # noqa: Y015
+
+@_typing.final
+class JobOutput(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_ID_FIELD_NUMBER: _builtins.int
+    UNSIGNED_HEADER_FIELD_NUMBER: _builtins.int
+    job_id: _builtins.str
+    unsigned_header: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        job_id: _builtins.str = ...,
+        unsigned_header: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "unsigned_header", b"unsigned_header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___JobOutput: _TypeAlias = JobOutput  # noqa: Y015
+
+@_typing.final
+class AnnounceOutputResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AnnounceOutputResponse: _TypeAlias = AnnounceOutputResponse  # noqa: Y015
+
+@_typing.final
+class GetOutputsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_ID_FIELD_NUMBER: _builtins.int
+    job_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        job_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetOutputsRequest: _TypeAlias = GetOutputsRequest  # noqa: Y015
+
+@_typing.final
+class GetOutputsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UNSIGNED_HEADERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def unsigned_headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    def __init__(
+        self,
+        *,
+        unsigned_headers: _abc.Iterable[_builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["unsigned_headers", b"unsigned_headers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetOutputsResponse: _TypeAlias = GetOutputsResponse  # noqa: Y015
 
 @_typing.final
 class DataSetName(_message.Message):
@@ -48,7 +128,7 @@ class DataSetName(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     DELETION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """The data set's name, or its digest in hex."""
+    """The data set's name, NAME@N, or its digest in hex."""
     deletion: _builtins.bytes
     """For Remove: the owner's signed order to delete, if the roster names an oldest release."""
     def __init__(
@@ -73,12 +153,15 @@ class StoredDataSet(_message.Message):
     COMPLETE_FIELD_NUMBER: _builtins.int
     CREATED_AT_FIELD_NUMBER: _builtins.int
     LISTED_AS_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     header: _builtins.bytes
     complete: _builtins.bool
     created_at: _builtins.int
     """In Unix seconds."""
     listed_as: _builtins.str
     """Its place in the list, if a later identity of the owner has taken its name."""
+    version: _builtins.int
+    """For Get and List: its number among the versions of its name, or 0 if the ledger does not list it."""
     def __init__(
         self,
         *,
@@ -86,10 +169,11 @@ class StoredDataSet(_message.Message):
         complete: _builtins.bool = ...,
         created_at: _builtins.int = ...,
         listed_as: _builtins.str = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "created_at", b"created_at", "header", b"header", "listed_as", b"listed_as"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "created_at", b"created_at", "header", b"header", "listed_as", b"listed_as", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -100,16 +184,20 @@ class ListDataSetsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     AFTER_FIELD_NUMBER: _builtins.int
+    AFTER_DIGEST_FIELD_NUMBER: _builtins.int
     after: _builtins.str
     """The last name of the previous page."""
+    after_digest: _builtins.str
+    """The last digest of that page. The next page begins with the other versions of the name."""
     def __init__(
         self,
         *,
         after: _builtins.str = ...,
+        after_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "after_digest", b"after_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

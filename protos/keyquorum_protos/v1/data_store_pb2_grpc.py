@@ -81,6 +81,16 @@ class DataStoreStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_data__store__pb2.DataSetName.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_data__store__pb2.RemoveDataSetResponse.FromString,
                 _registered_method=True)
+        self.AnnounceOutput = channel.unary_unary(
+                '/keyquorum.v1.DataStore/AnnounceOutput',
+                request_serializer=keyquorum__protos_dot_v1_dot_data__store__pb2.JobOutput.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_data__store__pb2.AnnounceOutputResponse.FromString,
+                _registered_method=True)
+        self.GetOutputs = channel.unary_unary(
+                '/keyquorum.v1.DataStore/GetOutputs',
+                request_serializer=keyquorum__protos_dot_v1_dot_data__store__pb2.GetOutputsRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_data__store__pb2.GetOutputsResponse.FromString,
+                _registered_method=True)
 
 
 class DataStoreServicer:
@@ -147,6 +157,20 @@ class DataStoreServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AnnounceOutput(self, request, context):
+        """A worker enters an output of the job that it holds (docs/spec/outputs.md). It can then write the output's blocks.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetOutputs(self, request, context):
+        """An owner gets the unsigned headers of its job's outputs.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_DataStoreServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -194,6 +218,16 @@ def add_DataStoreServicer_to_server(servicer, server):
                     servicer.Remove,
                     request_deserializer=keyquorum__protos_dot_v1_dot_data__store__pb2.DataSetName.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_data__store__pb2.RemoveDataSetResponse.SerializeToString,
+            ),
+            'AnnounceOutput': grpc.unary_unary_rpc_method_handler(
+                    servicer.AnnounceOutput,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_data__store__pb2.JobOutput.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_data__store__pb2.AnnounceOutputResponse.SerializeToString,
+            ),
+            'GetOutputs': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetOutputs,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_data__store__pb2.GetOutputsRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_data__store__pb2.GetOutputsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -441,6 +475,60 @@ class DataStore:
             '/keyquorum.v1.DataStore/Remove',
             keyquorum__protos_dot_v1_dot_data__store__pb2.DataSetName.SerializeToString,
             keyquorum__protos_dot_v1_dot_data__store__pb2.RemoveDataSetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AnnounceOutput(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.DataStore/AnnounceOutput',
+            keyquorum__protos_dot_v1_dot_data__store__pb2.JobOutput.SerializeToString,
+            keyquorum__protos_dot_v1_dot_data__store__pb2.AnnounceOutputResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetOutputs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.DataStore/GetOutputs',
+            keyquorum__protos_dot_v1_dot_data__store__pb2.GetOutputsRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_data__store__pb2.GetOutputsResponse.FromString,
             options,
             channel_credentials,
             insecure,

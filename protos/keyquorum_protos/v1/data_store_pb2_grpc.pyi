@@ -49,6 +49,10 @@ class DataStoreStub:
     Get: _grpc.UnaryUnaryMultiCallable[_data_store_pb2.DataSetName, _data_store_pb2.StoredDataSet]
     List: _grpc.UnaryUnaryMultiCallable[_data_store_pb2.ListDataSetsRequest, _data_store_pb2.ListDataSetsResponse]
     Remove: _grpc.UnaryUnaryMultiCallable[_data_store_pb2.DataSetName, _data_store_pb2.RemoveDataSetResponse]
+    AnnounceOutput: _grpc.UnaryUnaryMultiCallable[_data_store_pb2.JobOutput, _data_store_pb2.AnnounceOutputResponse]
+    """A worker enters an output of the job that it holds (docs/spec/outputs.md). It can then write the output's blocks."""
+    GetOutputs: _grpc.UnaryUnaryMultiCallable[_data_store_pb2.GetOutputsRequest, _data_store_pb2.GetOutputsResponse]
+    """An owner gets the unsigned headers of its job's outputs."""
 
 @_typing.type_check_only
 class DataStoreAsyncStub(DataStoreStub):
@@ -71,6 +75,10 @@ class DataStoreAsyncStub(DataStoreStub):
     Get: _aio.UnaryUnaryMultiCallable[_data_store_pb2.DataSetName, _data_store_pb2.StoredDataSet]  # type: ignore[assignment]
     List: _aio.UnaryUnaryMultiCallable[_data_store_pb2.ListDataSetsRequest, _data_store_pb2.ListDataSetsResponse]  # type: ignore[assignment]
     Remove: _aio.UnaryUnaryMultiCallable[_data_store_pb2.DataSetName, _data_store_pb2.RemoveDataSetResponse]  # type: ignore[assignment]
+    AnnounceOutput: _aio.UnaryUnaryMultiCallable[_data_store_pb2.JobOutput, _data_store_pb2.AnnounceOutputResponse]  # type: ignore[assignment]
+    """A worker enters an output of the job that it holds (docs/spec/outputs.md). It can then write the output's blocks."""
+    GetOutputs: _aio.UnaryUnaryMultiCallable[_data_store_pb2.GetOutputsRequest, _data_store_pb2.GetOutputsResponse]  # type: ignore[assignment]
+    """An owner gets the unsigned headers of its job's outputs."""
 
 class DataStoreServicer(metaclass=_abc_1.ABCMeta):
     """The coordinator's store of sealed data sets (docs/spec/data-store.md). All calls are idempotent. Owners act on their
@@ -144,5 +152,21 @@ class DataStoreServicer(metaclass=_abc_1.ABCMeta):
         request: _data_store_pb2.DataSetName,
         context: _ServicerContext,
     ) -> _typing.Union[_data_store_pb2.RemoveDataSetResponse, _abc.Awaitable[_data_store_pb2.RemoveDataSetResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def AnnounceOutput(
+        self,
+        request: _data_store_pb2.JobOutput,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_store_pb2.AnnounceOutputResponse, _abc.Awaitable[_data_store_pb2.AnnounceOutputResponse]]:
+        """A worker enters an output of the job that it holds (docs/spec/outputs.md). It can then write the output's blocks."""
+
+    @_abc_1.abstractmethod
+    def GetOutputs(
+        self,
+        request: _data_store_pb2.GetOutputsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_store_pb2.GetOutputsResponse, _abc.Awaitable[_data_store_pb2.GetOutputsResponse]]:
+        """An owner gets the unsigned headers of its job's outputs."""
 
 def add_DataStoreServicer_to_server(servicer: DataStoreServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import update
 
 from keyquorum.cluster.progress import silent
-from keyquorum.data.ledger_changes import DataSetChanges
+from keyquorum.data.ledger_changes import DataSetChanges, Naming
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.key_release import open_header
 from keyquorum.data.sealed.sealing import Sealer, describe
@@ -14,6 +14,7 @@ from keyquorum.data.store import Store
 from keyquorum.sharing.grants.named_data import find_data
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.data.store_api import DataStoreService
+from keyquorum_core.changes.owners import ListedVersion
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
@@ -56,8 +57,8 @@ async def test_a_push_mends_a_header_of_the_same_epoch(scene, tmp_path, caplog):
 async def test_a_grant_enters_no_key_that_a_member_has_named(scene, tmp_path, monkeypatch, caplog):
     async with connect(scene) as alice, bobs_profile(scene) as bob:
 
-        async def unlisted(*_):
-            return False
+        async def unlisted(_, header, *__):
+            return Naming(ListedVersion(1, header.digest), was_used=False)
 
         with monkeypatch.context() as patch:  # as release 0.2 pushed
             patch.setattr(DataSetChanges, "name", unlisted)

@@ -93,8 +93,8 @@ def add_owners(committee, owners):
             add_owner(committee.directory(name) / "owners", (committee.folder / f"{owner}.pub.json").read_bytes())
 
 
-async def _found(folder, owners, policy):
-    committee = found_committee(folder / "custodians")
+async def _found(folder, owners, policy, **settings):
+    committee = found_committee(folder / "custodians", **settings)
     add_owners(committee, owners)
     documents = committee.founding
     async with open_scene(committee, folder / "coordinator") as scene:
@@ -137,6 +137,18 @@ async def running_cluster(tmp_path, monkeypatch):
     """Other fixtures build on this name, because many modules have a ``scene`` of their own."""
     async with copy_of(_found, tmp_path, monkeypatch) as scene:
         await enter_roster(scene)  # it waits until the coordinator has heard all custodians
+        yield scene
+
+
+async def _found_newest(folder, owners, policy):
+    return await _found(folder, owners, policy, oldest_release=rosters.NEWEST_RELEASE)
+
+
+@pytest.fixture
+async def newest_cluster(tmp_path, monkeypatch):
+    """As :func:`running_cluster`, with the minimum cluster version of a new cluster."""
+    async with copy_of(_found_newest, tmp_path, monkeypatch) as scene:
+        await enter_roster(scene)
         yield scene
 
 

@@ -12,7 +12,7 @@ _FOUNDING = ("roster.json", "policy.json", "reference-values.json", "inventory.j
 
 
 def found_committee(folder, custodians=THREE, rule=TWO_OF_THREE, *, clock=time.time, **settings) -> Committee:
-    """Creates custodians whose first roster sets the newest minimum cluster version, as ``cluster apply`` does.
+    """Creates custodians whose first roster sets the lowest minimum cluster version, or ``oldest_release``.
 
     The roster and the operators' documents are committed in the ledger when the first custodian is opened. If a real
     coordinator keeps the ledger instead, call :meth:`Committee.leave_ledger_to_coordinator` before that.

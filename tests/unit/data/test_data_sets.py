@@ -130,6 +130,30 @@ def test_streams_of_any_length(tmp_path, size):
     assert opened(tmp_path / "x.kqs", tmp_path / "x").read_bytes() == data
 
 
+def test_a_snapshot_follows_links_only_into_the_blobs_of_its_cache(tmp_path):
+    model, shared = tmp_path / "hub/models--x", tmp_path / "hub/blobs"
+    snapshot = model / "snapshots/abc"
+    for folder in (snapshot / "pooling", model / "blobs", shared / "ab"):
+        folder.mkdir(parents=True)
+    (model / "blobs/1").write_text("config")
+    (shared / "ab/abcd").write_text("weights")
+    (model / "blobs/2").symlink_to("../../blobs/ab/abcd")
+    (snapshot / "pooling/config.json").symlink_to("../../../blobs/1")
+    (snapshot / "weights").symlink_to("../../blobs/2")
+    refused(Reason.BUNDLE, seal, snapshot, tmp_path / "x.kqs")
+    (shared / ".huggingface-shared-blobs").touch()
+    seal(snapshot, tmp_path / "x.kqs")
+    back = opened(tmp_path / "x.kqs", tmp_path / "back")
+    assert [(back / name).read_text() for name in ("pooling/config.json", "weights")] == ["config", "weights"]
+
+    (tmp_path / "token").write_text("secret")
+    (model / "blobs/3").symlink_to("../../../token")
+    for target in ("../../blobs/3", "../../blobs"):
+        (snapshot / "bad").symlink_to(target)
+        refused(Reason.BUNDLE, seal, snapshot, tmp_path / "y.kqs")
+        (snapshot / "bad").unlink()
+
+
 def test_links_are_followed_inside_the_folder_and_stored_once(tmp_path):
     model = tmp_path / "models--x"
     snapshot = model / "snapshots" / "abc"
@@ -142,7 +166,7 @@ def test_links_are_followed_inside_the_folder_and_stored_once(tmp_path):
     back = opened(tmp_path / "x.kqs", tmp_path / "back")
     assert {(back / name).read_bytes() for name in ("blob", "main/weights", "snapshots/abc/weights")} == {weights}
     assert os.access(back / "empty", os.X_OK)
-    assert "models--" in refused(Reason.BUNDLE, seal, snapshot, tmp_path / "y.kqs").next_step
+    assert "leads out" in refused(Reason.BUNDLE, seal, snapshot, tmp_path / "y.kqs").message
     refused(Reason.MALFORMED, seal, model, model / "y.kqs")
     refused(Reason.EXISTS, seal, model, tmp_path / "x.kqs")
     refused(Reason.NOT_FOUND, seal, tmp_path / "missing", tmp_path / "y.kqs")

@@ -87,39 +87,83 @@ function added(before, entries) {
 
 const timeIn = (state, kind, name, owner) => Number(state.get(kind, name, owner)?.means ?? -1);
 
+/** The entries of `earlier`, and then the newest version. Without `last_version`, a data set is version 1. */
+function versionsOf(body) {
+  const newest = { ...body, version: body.version ?? 1 };
+  const entries = [...(body.earlier ?? []), newest];
+  const versions = entries.filter((each) => each.digest !== "");
+  const highest = body.last_version ?? versions.length;
+  const isPlain = !body.version && !body.content_tag;
+  let fits = isPlain && !body.earlier;
+  if (body.last_version) fits = body.digest ? Boolean(body.version) : isPlain && !body.key_id && !body.grants.length;
+  const ascends = versions.every((each, at) => each.version > (versions[at - 1]?.version ?? 0) && each.version <= highest);
+  const differ = new Set(versions.map((each) => each.digest)).size === versions.length;
+  need(fits && ascends && differ, "MALFORMED", "the versions of a data set do not fit together");
+  return { entries, versions, highest, isNumbered: Boolean(body.last_version) };
+}
+
+/** Checks the numbers, and returns the marks `data-version` that change. */
+function versionMarks(state, topic, owner, before, after) {
+  if (!state.roster || !isAtLeast(state.roster, "0.6")) {
+    need(!after.isNumbered, "UNSUPPORTED", "versions of data sets need the oldest release 0.6");
+    return [];
+  }
+  const [was, now] = [before, after].map((value) => new Map(value?.versions.map((each) => [each.version, each.digest])));
+  const used = before?.highest ?? 0;
+  need(after.highest >= used, "STATE", "the change forgets a version number");
+  // A member could give NAME@N to other data.
+  need([...now].every(([number, digest]) => number > used || was.get(number) === digest), "STATE", "a number is used again");
+  if (!after.isNumbered) return [];
+  return [...new Set([...was.keys(), ...now.keys()])]
+    .filter((number) => !before?.isNumbered || was.get(number) !== now.get(number))
+    .map((number) => mark("data-version", `${topic}@${number}`, owner, now.get(number) ?? ""));
+}
+
 function dataSet(change, state) {
   const grant = is.object({
     id, to: is.name, issued_at: is.count, not_after: is.count, entrypoint_sha256: is.orEmpty(is.digest),
     regions: is.sorted(is.region, 0, 64),
   });
-  const shape = { name: is.keyId, digest: is.orEmpty(is.digest), grants: is.list(grant, 0, 1024) };
-  const { body, owner, signer } = ownerOf(change, state, shape, { delegable: true, more: { key_id: is.keyId } });
+  const [grants, number] = [is.list(grant, 0, 1024), is.integer(1, 999_999_999)];
+  const ofVersion = { key_id: is.keyId, content_tag: is.digest };
+  const earlier = is.list(is.object({ version: number, digest: is.digest, grants }, ofVersion), 1, 1024);
+  const more = { ...ofVersion, version: number, last_version: number, earlier };
+  const shape = { name: is.keyId, digest: is.orEmpty(is.digest), grants };
+  const { body, owner, signer } = ownerOf(change, state, shape, { delegable: true, more });
   const topic = `${body.owner}/${body.name}`;
-  const before = state.get("data-set", topic, owner);
+  const [before, after] = [state.get("data-set", topic, owner)?.kept, versionsOf(body)];
+  const previous = (digest) => before?.entries.find((each) => each.digest === digest);
   if (body.delegate) {
     const allowed = delegation(state, body, owner);
     checkStorer(state, allowed, signer, owner, body.delegate);
     need(!allowed.names.length || allowed.names.includes(body.name), "DELEGATION", "the delegate lacks this name");
     checkNotRemoved(state, body, owner, allowed);
-    const listed = before?.means === body.digest ? before.kept.grants : [];
-    const repeats = added(listed, body.grants).length === 0 && added(body.grants, listed).length === 0;
-    need(body.grants.length === 0 || repeats, "DELEGATION", "a delegate cannot grant");
-    const stays = body.digest !== "" && before?.means === body.digest;
-    need(!stays || before.kept.keyId === body.key_id, "DELEGATION", "a delegate cannot change the key");
+    for (const entry of after.entries) {
+      const listed = previous(entry.digest)?.grants ?? [];
+      const repeats = added(listed, entry.grants).length === 0 && added(entry.grants, listed).length === 0;
+      need(entry.grants.length === 0 || repeats, "DELEGATION", "a delegate cannot grant");
+      const stays = entry.digest !== "" && previous(entry.digest);
+      need(!stays || stays.key_id === entry.key_id, "DELEGATION", "a delegate cannot change the key");
+    }
   }
-  const kept = { grants: body.grants, keyId: body.key_id };
-  const ended = dropped(before?.kept.grants, body.grants, owner);
-  const marks = [mark("data-set", topic, owner, body.digest, kept), ...ended];
-  const inherited = before?.means === body.digest ? before.kept.grants : [];
-  for (const { to, issued_at } of added(inherited, body.grants).toSorted((a, b) => a.issued_at - b.issued_at)) {
-    const time = Math.max(issued_at, change.issued_at);
-    const name = `${body.digest}/${to}`;
-    marks.push(mark("granted", name, owner, Math.max(time, timeIn(state, "granted", name, owner))));
+  const allGrants = (value) => value?.entries.flatMap((each) => each.grants);
+  const marks = [
+    mark("data-set", topic, owner, body.digest, after),
+    ...dropped(allGrants(before), allGrants(after), owner),
+    ...versionMarks(state, topic, owner, before, after),
+  ];
+  for (const entry of after.entries) {
+    const fresh = added(previous(entry.digest)?.grants ?? [], entry.grants);
+    for (const { to, issued_at } of fresh.toSorted((a, b) => a.issued_at - b.issued_at)) {
+      const time = Math.max(issued_at, change.issued_at);
+      const name = `${entry.digest}/${to}`;
+      marks.push(mark("granted", name, owner, Math.max(time, timeIn(state, "granted", name, owner))));
+    }
+    if (body.signer) marks.push(...fresh.map((each) => mark("listed-by", each.id, owner, signer.fingerprint)));
   }
-  if (body.signer) {
-    for (const each of added(inherited, body.grants)) marks.push(mark("listed-by", each.id, owner, signer.fingerprint));
-  }
-  if (body.digest === "" || (before && before.means !== body.digest)) marks.push(mark("replaced", topic, owner));
+  const isGone = ({ digest }) => !after.versions.some((each) => each.digest === digest);
+  const replaces = before && (!before.versions.length || before.versions.some(isGone));
+  if (!after.versions.length || replaces) marks.push(mark("replaced", topic, owner));
   return { marks };
 }
 

@@ -8,7 +8,7 @@ import { need } from "../refusal.js";
 import { Quorum } from "./quorum.js";
 
 export const ROSTER_TYPES = [1, 2, 3].map((version) => payloadType("roster", version));
-const RELEASES = ["0.3", "0.4"];
+const RELEASES = ["0.3", "0.4", "0.6"];
 const RECOVERY_MAY_CHANGE = [
   "version", "previous", "first_roster", "issued_at", "expires_at", "operators", "operator_threshold",
 ];

@@ -20,6 +20,11 @@ const argument = (value) => is.matching("[^\\x00-\\x09\\x0b-\\x1f]+")(value) && 
 const variable = is.matching("(?!KEYQUORUM_(?!ARRAY_))[A-Za-z_][A-Za-z0-9_]{0,63}");
 const setting = ([name, value]) => variable(name) && is.matching("[^\\x00]{0,4096}")(value);
 const pin = is.matching("[0-9a-f]{64}( [0-9a-f]{64})*");
+const byOutput = (kind) => (value) =>
+  is.isObject(value) && is.list(([name, each]) => is.keyId(name) && kind(each), 1, 8)(Object.entries(value));
+const publicSource = is.matching(
+  "(?=.{1,88}$)https?://[a-z0-9.\\-]+(:[0-9]{1,5})?(/[A-Za-z0-9_+~\\-][A-Za-z0-9._+~\\-]*)*",
+);
 const prepared = is.object({
   subject: path, statement_sha256: is.digest, pipeline_sha256: is.digest, epsilon_micro: is.count,
   columns: is.sorted(is.printable(1, 128), 0, 1024),
@@ -53,7 +58,10 @@ const OPTIONS = {
   packed: is.oneOf(true),
   nodes: is.integer(2, 64),
   apart: is.object({}, { inputs: is.orEmpty(is.jobId), software: is.orEmpty(is.jobId) }),
+  blocks: is.hex(16),
+  sources: is.sorted(publicSource, 1, 16),
   stream: is.oneOf(true),
+  outputs: is.object({ paths: byOutput(path), keys: is.list(is.base64(1, 2048), 1, 128) }),
   private: is.oneOf(true),
   version: is.oneOf(2),
   executables: is.digest,
@@ -91,7 +99,8 @@ export function parseManifest(payload) {
   }
   const dataSets = Object.values(predicate.data ?? {});
   need((predicate.no_review ?? []).every((each) => dataSets.includes(each)), "MALFORMED", "no_review has other data");
-  need(predicate.provenance.every((each) => names.has(each.subject)), "MALFORMED", "a prepared file is no subject");
+  const isKnown = ({ subject }) => names.has(subject) || Object.hasOwn(predicate.data ?? {}, subject);
+  need(predicate.provenance.every(isKnown), "MALFORMED", "a prepared file is no subject");
   need(is.integer(1, MONTH)(predicate.not_after - predicate.not_before), "MALFORMED", "the window is empty or too long");
   need(predicate.issued_at < predicate.not_after, "MALFORMED", "the manifest was issued after its end");
   const digest = sha256(payload);
@@ -138,7 +147,7 @@ export function openStatement(bytes, worker, jobId) {
     reason: is.matching("(?:[ \\n]|[^\\p{C}\\p{Z}]){0,1024}"),
     artifacts: is.object({}, { result: artifact, log: artifact }),
     started_at: is.count, finished_at: is.count,
-  }, { ranks: is.list(is.digest, 2, 64) });
+  }, { ranks: is.list(is.digest, 2, 64), outputs: byOutput(is.digest) });
   need(statement.started_at <= statement.finished_at, "MALFORMED", "the job finished before it started");
   need(statement.job_id === jobId, "WRONG_JOB", "the worker's statement is of another job");
   need(statement.worker === worker.fingerprint, "DIGEST", "the worker's statement names another signing key");

@@ -33,6 +33,7 @@ from keyquorum.addons.prepare.writing import format_of, refuse_formulas, writing
 from keyquorum.cluster.files.outputs import outputs
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.data.formats.mapping_header import MappingHeader
+from keyquorum.data.sealed.statements import statement_path
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.provenance import ProvenanceStatement
@@ -52,11 +53,6 @@ class PrepareKeys:
     mapping: bytes
     projection: bytes
     header: MappingHeader
-
-
-def statement_path(output: Path) -> Path:
-    """Returns the path of the statement about ``output``, in the same folder."""
-    return output.with_name(f"{output.name}.provenance.json")
 
 
 def columns_out(pipeline: Pipeline) -> tuple[str, ...]:

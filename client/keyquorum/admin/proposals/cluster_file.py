@@ -133,4 +133,5 @@ class ClusterFile(SettingsTable):
     """A new URL for the ledger's readers. Default: unchanged."""
     # YAML reads 0.4 as a number.
     oldest_release: Annotated[str | None, either(TEXT, NUMBER).then(str), _RULES] = None
-    """The minimum cluster version. Only ``0.4`` is accepted. Default: ``0.4``."""
+    """The minimum cluster version: ``0.4`` or ``0.6``. Raise it when all nodes and clients are upgraded; this cannot be
+    undone. Default: unchanged, or ``0.6`` for a new cluster."""

@@ -13,7 +13,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.operators.enrolment import open_card
-from keyquorum_core.operators.roster import MAX_ROSTER, RELEASE, Roster, peek_roster, sign_roster
+from keyquorum_core.operators.roster import MAX_ROSTER, NEWEST_RELEASE, Roster, peek_roster, sign_roster
 from keyquorum_core.operators.roster_entries import IndependentWitness, Operator
 from keyquorum_runtime.disk.files import read_bytes
 
@@ -82,7 +82,7 @@ def assemble_roster(
         log_url=log_url,
         independent=tuple(witnesses),
         witnesses_needed=_needed(witnesses, witnesses_needed),
-        oldest_release=RELEASE,
+        oldest_release=NEWEST_RELEASE,
     )
     return SignedRoster(roster, sign_roster(roster, signers))
 

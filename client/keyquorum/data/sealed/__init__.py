@@ -1,5 +1,6 @@
 """Data sets: data that is sealed to a quorum (docs/guides/owner/data.md).
 
+- ``statements``: the signed statement of a prepared table
 - ``sources``: reads a file or folder as one stream, from any position
 - ``sealing``: seals data without a network, and resumes
 - ``file``: reads a ``.kqs`` file, and replaces its header

@@ -51,7 +51,9 @@ def read_sealed(source: DataSource) -> DataSetHeader:
     with reading(source) as opened:
         if not is_sealed(opened):
             raise MalformedError(
-                Reason.MALFORMED, "this is not a sealed file", next_step="Give a file that `keyquorum seal` wrote."
+                Reason.MALFORMED,
+                "this is not a sealed file",
+                next_step="Give a file that `keyquorum seal` wrote. To push a plain file, add --name.",
             )
         file = cast(BinaryIO, opened)
         start = file.tell()

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Final
 
+from keyquorum.jobs.folders.attachments.registry import is_reference
 from keyquorum.jobs.folders.attachments.target import Target
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.encoding.setting_fields import (
@@ -35,9 +36,11 @@ from keyquorum_core.job.attachments import ARCHITECTURES
 from keyquorum_core.job.manifest import Resources
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.outputs import check_output_paths
+from keyquorum_core.job.provenance import Provenance
 from keyquorum_core.job.setting_kinds import (
     ARGUMENT,
     LIMITS,
+    PUBLIC_SOURCES,
     WHO_MAY_RUN,
     words,
 )
@@ -179,7 +182,11 @@ class JobSettings:
     architecture: Annotated[str, ARCHITECTURE, ARGUMENT] = Target().architecture
     """The worker's processor. Default: yours."""
     image: Annotated[str, path_text(), ARGUMENT] = ""
-    """A container image in place of packages: an OCI archive or layout, or the output of ``docker save``."""
+    """A container image in place of packages: an OCI archive or layout, the output of ``docker save``, or
+    ``REGISTRY/NAME@sha256:…`` in a public registry."""
+    public_sources: Annotated[tuple[str, ...], PUBLIC_SOURCES] = ()
+    """Indexes and registries, such as ``https://pypi.org/simple``. The worker [downloads what they
+    offer](../guides/owner/software.md#use-public-sources), so its host learns which of their packages you use."""
     include: Annotated[tuple[str, ...], PATTERNS, ARGUMENT] = ()
     """Files to [send](jobs.md#which-files-are-sent) although they are hidden or Git ignores them, such as
     ``["weights/"]``. The patterns start at the job's folder."""
@@ -195,6 +202,8 @@ class JobSettings:
     manifest public, which [some policies and grants need](../spec/manifest.md#private-manifests). Default: private."""
     salt: str = ""
     """The salt of the manifest's private part, if it may not be random."""
+    prepared_data: tuple[Provenance, ...] = ()
+    """The statements that the job's data sets carry, each with its path as the subject."""
     code_grants: tuple[Grant, ...] = ()
     """The grants for the job's data sets that name code."""
 
@@ -213,7 +222,7 @@ class JobSettings:
         fields = Fields(given, "submit")
         settings = take_given(JobSettings, fields)
         for name in ("image", "packages"):
-            if isinstance(settings.get(name), str):
+            if isinstance(settings.get(name), str) and not is_reference(settings[name]):
                 settings[name] = os.path.abspath(os.path.expanduser(settings[name]))
         secrets = settings.get("secrets", {})
         secrets = {name: source.absolute() if isinstance(source, Path) else source for name, source in secrets.items()}

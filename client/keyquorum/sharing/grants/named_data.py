@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from keyquorum.cluster.inheritance import require_own, require_owners_header
 from keyquorum.cluster.session import Session
-from keyquorum.data.name_resolution import require_meant
+from keyquorum.data.name_resolution import is_called, require_meant
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.reference import DataReference
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.encoding.record_fields import write_members
-from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_runtime.rpc.unverified import shown, to_verify
 
@@ -75,6 +77,7 @@ async def stored_grants(session: Session) -> list[pb.StoredGrant]:
 
 async def find_data(session: Session, reference: str) -> DataSetHeader:
     """The verified header of ``OWNER/NAME``, or of the caller's own data set with this name or digest.
+    A name means its newest version, and ``NAME@N`` an exact one.
 
     A name alone never means another owner's data, so another owner cannot put data into a job by granting it.
     """
@@ -91,7 +94,7 @@ async def fetch_header(session: Session, reference: str) -> DataSetHeader:
     answer = to_verify(await connection.unary(connection.sealing.FindData, pb.FindDataRequest(owner=owner, name=name)))
     header = await asyncio.to_thread(DataSetHeader.open, answer.header)
     about = header.description
-    if (about.owner, header.digest if SHA256_HEX.fullmatch(name) else about.name) != (owner, name):
+    if about.owner != owner or not is_called(header, name):
         found = f"{about.owner}/{about.name}"
         raise RefusedError(Reason.DIGEST, "the coordinator sent another data set", expected=reference, actual=found)
     if owner == me.name:
@@ -103,17 +106,31 @@ async def fetch_header(session: Session, reference: str) -> DataSetHeader:
 
 async def confirm_name(session: Session, reference: str, header: DataSetHeader) -> None:
     """The second half of :func:`find_data`: a quorum must state that the name means this data set now."""
-    if not SHA256_HEX.fullmatch(reference.rpartition("/")[2]):
-        await require_meant(session, header)
+    if not SHA256_HEX.fullmatch(name := reference.rpartition("/")[2]):
+        version = DataReference.parse(name).version
+        await require_meant(session, header, version=version, is_newest=not version)
 
 
 async def resolve(session: Session, settings: JobSettings, known: Mapping[str, str] | None = None) -> JobSettings:
     """:func:`with_digests`. Names that are not ``known`` are looked up."""
-    digests = dict(known or {})
-    for name in settings.data:
-        if name not in digests and not SHA256_HEX.fullmatch(name):
-            digests[name] = (await find_data(session, name)).digest
-    return with_digests(settings, digests)
+    digests, prepared = dict(known or {}), []
+    for name, mount in settings.data.items():
+        if name in digests or (header := await _header_for_job(session, name)) is None:
+            continue
+        digests[name] = header.digest
+        if header.description.provenance is not None:
+            prepared.append(replace(header.description.provenance, subject=mount))
+    return replace(with_digests(settings, digests), prepared_data=tuple(prepared))
+
+
+async def _header_for_job(session: Session, reference: str) -> DataSetHeader | None:
+    """A digest is looked up only for its statement. It can also be of another owner, whose name is not known."""
+    if not SHA256_HEX.fullmatch(reference):
+        return await find_data(session, reference)
+    if session.profile.roster.is_at_least("0.6"):
+        with suppress(StateError, RefusedError):
+            return await find_data(session, reference)
+    return None
 
 
 def with_digests(settings: JobSettings, digests: Mapping[str, str]) -> JobSettings:

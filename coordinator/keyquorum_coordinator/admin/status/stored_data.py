@@ -20,6 +20,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data.blocks import Blocks
 from keyquorum_coordinator.data.tables import DataSetRow
+from keyquorum_coordinator.data.versions import number_of
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.sharing.transfers import NameHolders
 from keyquorum_coordinator.storage.database import Database
@@ -130,7 +131,7 @@ class StoredData:
         about = header.description
         entered = await self._authority.newest(data_set_topic(about.owner_identity, about.owner, about.name))
         if entered is not None:
-            return entered.value == header.digest
+            return entered.value == header.digest or bool(await self._database.read(partial(number_of, header)))
         if await self._authority.newest(ROSTER) is None or await self._authority.newest(UPGRADED) is not None:
             return True
         try:

@@ -21,6 +21,7 @@ from keyquorum_core.changes.owner_value import from_lost_history
 from keyquorum_core.changes.owners import (
     DataSetValue,
     ListedGrant,
+    ListedVersion,
     ServiceValue,
     cleared,
     data_set_topic,
@@ -118,10 +119,11 @@ class Rights:
             raise RefusedError(Reason.NOT_YET_VALID, f"{what} begins at {moment(grant.issued_at)}", next_step=step)
         topic = data_set_topic(description.owner_identity, description.owner, description.name)
         entry = view.entry(topic)
+        listing = None if entry is None else DataSetValue.of(entry.content).find(header.digest)
         # The coordinator could keep a data set that its owner has removed or replaced.
-        if entry is not None and topic.read(entry) != header.digest:
+        if entry is not None and listing is None:
             raise _revoked(what, description.owner, f"was revoked when data set {description.name} was removed")
-        if entry is not None and grant.id in (listing := DataSetValue.of(entry.content)).ids:
+        if listing is not None and any(listed.id == grant.id for listed in listing.grants):
             _check_listed_grant(view, header, grant, listing)
         # The coordinator could use a grant whose change it reported as failed.
         elif grant.listed:
@@ -193,7 +195,7 @@ def require_sealer(view: View, header: DataSetHeader) -> None:
         raise not_a_sealer(description.owner, description.name, header.signer)
 
 
-def _check_listed_grant(view: View, header: DataSetHeader, grant: Grant, listing: DataSetValue) -> None:
+def _check_listed_grant(view: View, header: DataSetHeader, grant: Grant, listing: ListedVersion) -> None:
     description = header.description
     what = f"grant {grant.id}"
     # A previous owner could list its grant with false fields, so that its new owner's narrower grant would not replace

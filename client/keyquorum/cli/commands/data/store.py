@@ -15,6 +15,7 @@ import typer
 
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
+from keyquorum.cli.ui.lists import words
 from keyquorum.data.concurrency import in_threads
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
@@ -25,13 +26,30 @@ if TYPE_CHECKING:
     from keyquorum.sync import Client
 
 
-_Name = Annotated[str, typer.Argument(metavar="NAME", help="The data set's name or digest.")]
+_Name = Annotated[str, typer.Argument(metavar="NAME", help="The data set's name, NAME@N or digest.")]
 _Connections = Annotated[int, typer.Option(min=1, max=64, help="How many blocks of 8 MiB to move at the same time.")]
 
 
 def push(
-    file: Annotated[Path, typer.Argument(help="A file that `keyquorum seal` made.")],
-    more: Annotated[list[Path] | None, typer.Argument(metavar="[FILE]...", help="Further files.")] = None,
+    file: Annotated[
+        Path, typer.Argument(help="A file that `keyquorum seal` made. With --name, a plain file or a folder.")
+    ],
+    more: Annotated[list[Path] | None, typer.Argument(metavar="[FILE]...", help="Further sealed files.")] = None,
+    name: Annotated[
+        str | None, typer.Option(help="Encrypt FILE while uploading it, as the data set with this name.")
+    ] = None,
+    new_version: Annotated[
+        bool, typer.Option("--new-version", help="If the name is in use, add a version, and keep the earlier ones.")
+    ] = False,
+    key: Annotated[str | None, typer.Option(help="With --name: id of the cluster's key.")] = None,
+    classification: Annotated[str | None, typer.Option(help="With --name: classification of the data.")] = None,
+    regions: Annotated[
+        list[str] | None, typer.Option("--region", help="With --name: where workers may decrypt it.")
+    ] = None,
+    purposes: Annotated[
+        list[str] | None, typer.Option("--purpose", help="With --name: the purposes that jobs may have.")
+    ] = None,
+    export_control: Annotated[str | None, typer.Option(help="With --name: export control class of the data.")] = None,
     verify: Annotated[
         bool, typer.Option("--verify", help="Also read every block back, and replace blocks that differ in the store.")
     ] = False,
@@ -42,14 +60,31 @@ def push(
 ) -> None:
     """Upload encrypted data sets, so that jobs can use them.
 
-    If an upload is interrupted, run the command again, and it sends only the missing parts.
+    With --name, a plain file or a folder is encrypted on the way, with no copy on disk. A new name needs --key and
+    --classification, and has no limits on regions and purposes unless you set them. A new version takes the labels that
+    you leave out from the newest one.
+
+    If an upload is interrupted, run the command again. It sends only the missing parts, and makes no second version.
 
     With --json, one file gives the data set's object, and several files give the lists `pushed` and `failed`.
 
     If a restored ledger has lost an earlier push, give the stored data set's digest instead of the file.
     """
+    if more and name is not None:
+        raise typer.BadParameter("a data set is one file or one folder", param_hint="--name")
     with output.client_of(profile, passphrase_file) as client, bars() as report:
-        upload = partial(client.data_push, connections=connections, verify=verify)
+        upload = partial(
+            client.data_push,
+            name=name,
+            key=key,
+            classification=classification,
+            export_control=export_control,
+            regions=words(regions) if regions else None,
+            purposes=words(purposes) if purposes else None,
+            new_version=new_version,
+            connections=connections,
+            verify=verify,
+        )
         if more:
             outcomes = _push_several(upload, [file, *more], report)
         else:
@@ -115,7 +150,7 @@ def list_data_sets(
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """List your stored data sets."""
+    """List your stored data sets, with all their versions."""
     with output.client_of(profile, passphrase_file) as client:
         _show_list(client.data_sets(), as_json)
 
@@ -141,11 +176,14 @@ def remove(
     name: _Name,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     force: Annotated[bool, typer.Option("--force", help="Delete it although others need it. They will fail.")] = False,
+    all_versions: Annotated[bool, typer.Option("--all-versions", help="Delete every version of NAME.")] = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
     """Delete a data set from the store.
+
+    If the name has several versions, give NAME@N or --all-versions.
 
     Without --force, this is refused while a service, an unfinished job or a grant needs it.
     """
@@ -155,13 +193,13 @@ def remove(
                 Reason.APPROVAL, "there is no terminal to ask for confirmation", next_step="Use --yes to confirm"
             )
         output.note("Without a sealed file of your own, the data is lost. Keep that file's epoch with `data register`.")
-        typer.confirm(f"Delete {name} from the store?", abort=True, err=True)
+        typer.confirm(f"Delete {'all versions of ' * all_versions}{name} from the store?", abort=True, err=True)
     with output.client_of(profile, passphrase_file) as client:
-        found = client.data_remove(name, force=force, end_grants=force)
+        found = client.data_remove(name, force=force, end_grants=force, all_versions=all_versions)
     if as_json:
         output.emit({"removed": found.as_dict()})
     else:
-        output.line(f"Removed {found.name}.")
+        output.line(f"Removed {found.reference if found.version else found.name}.")
 
 
 def is_stored(argument: Path, profile: Path | None) -> bool:
@@ -174,25 +212,30 @@ def is_stored(argument: Path, profile: Path | None) -> bool:
 def rewrap_stored(client: Client, key: str, epoch: int, to_epoch: int | None, as_json: bool) -> None:
     """Rewraps the stored data sets under one epoch of a key, or with ``epoch`` 0 under all earlier ones."""
     from keyquorum.data.formats.epochs import warn_of_earlier_rule
+    from keyquorum.data.store import labels_of
 
     record = client.key(key, to_epoch)
     record.require_confirmed()
     warn_of_earlier_rule(record, client.profile.quorum)
     target = record.epoch
-    listed = [each for each in client.data_sets() if each.key_id == key and not each.earlier_identity]
+    all_keys = client.data_sets()
+    labels = labels_of(all_keys)
+    listed = [each for each in all_keys if each.key_id == key and not each.earlier_identity]
     due = [stored for stored in listed if stored.epoch < target and epoch in (0, stored.epoch)]
 
     def rewrap(stored: DataSet) -> tuple[str, DataSet]:
-        return _confirmed_name(client, stored), client.data_rewrap(stored.digest, to_epoch=target)
+        return _confirmed_name(client, stored, labels[stored.digest]), client.data_rewrap(
+            stored.digest, to_epoch=target
+        )
 
     done, failed = [], []
     for stored, outcome in in_threads(rewrap, due):
         if isinstance(outcome, KeyquorumError):
             failed.append({"name": stored.name, "error": outcome.as_dict()})
-            output.note(f"{stored.name}: {outcome.for_people()}")
+            output.note(f"{labels[stored.digest]}: {outcome.for_people()}")
         else:
             what, moved = outcome
-            done.append({**moved.as_dict(), "complete": stored.complete})
+            done.append({**moved.as_dict(), "complete": stored.complete, "version": stored.version})
             output.note(f"{what} is now under epoch {target}")
     if as_json:
         output.emit({"rewrapped": done, "failed": failed, "listed_by_coordinator": [each.name for each in listed]})
@@ -203,23 +246,23 @@ def rewrap_stored(client: Client, key: str, epoch: int, to_epoch: int | None, as
         raise typer.Exit(1)
 
 
-def _confirmed_name(client: Client, listed: DataSet) -> str:
+def _confirmed_name(client: Client, listed: DataSet, label: str) -> str:
     """What to call a listed data set. It has its name only if a quorum confirms that. Raises ``DIGEST``."""
     if not listed.complete:
         return f"the unfinished upload {listed.digest}"
     if SHA256_HEX.fullmatch(listed.name):  # it would be looked up as a digest
         return f"data set {listed.digest}"
-    meant = client.data_set(listed.name)
+    meant = client.data_set(label)
     # The coordinator could list a removed data set, and leave the present one under a stolen epoch.
     if not meant.complete or meant.digest != listed.digest:
         raise RefusedError(
             Reason.DIGEST,
             "the coordinator lists a data set that does not have this name",
             actual=listed.digest,
-            next_step=f"Run `keyquorum data rewrap {listed.name}`. If you no longer need the listed data set, run"
+            next_step=f"Run `keyquorum data rewrap {label}`. If you no longer need the listed data set, run"
             f" `keyquorum data remove {listed.digest}`. To keep it, first pull it by that digest and rewrap the file.",
         )
-    return listed.name
+    return label
 
 
 def show_data_set(found: DataSet, as_json: bool) -> None:
@@ -229,12 +272,14 @@ def show_data_set(found: DataSet, as_json: bool) -> None:
         return
     rows = (
         ("name", found.name),
+        *([("version", found.version)] if found.version else []),
         ("digest", found.digest),
         ("sealed to", f"{found.key_id} epoch {found.epoch}"),
         ("size", f"{found.size:,} bytes"),
         ("classification", ", ".join(filter(None, (found.classification, found.export_control)))),
         ("regions", ", ".join(found.regions) or "any"),
         ("purposes", ", ".join(found.purposes) or "any"),
+        *([("prepared", "yes, with a signed statement")] if found.prepared else []),
         ("pushed", _pushed(found)),
     )
     output.table("", ("", ""), rows)
@@ -247,10 +292,18 @@ def _show_list(found: Sequence[DataSet], as_json: bool) -> None:
         output.emit({"data_sets": [each.as_dict() for each in found]})
     elif found:
         rows = [
-            (each.name, decimal(each.size), each.key_id, each.epoch, each.classification, _pushed(each))
+            (
+                each.name,
+                each.version or "-",
+                decimal(each.size),
+                each.key_id,
+                each.epoch,
+                each.classification,
+                _pushed(each),
+            )
             for each in found
         ]
-        output.table("", ("name", "size", "key", "epoch", "classification", "pushed"), rows)
+        output.table("", ("name", "version", "size", "key", "epoch", "classification", "pushed"), rows)
         for each in (each for each in found if each.earlier_identity):
             output.note(
                 f"{each.name} is of the earlier identity {each.earlier_identity[:16]}, so you cannot decrypt it."

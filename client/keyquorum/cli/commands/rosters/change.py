@@ -58,7 +58,10 @@ def change(
     witnesses_needed: WitnessesNeededOption = None,
     oldest_release: Annotated[
         str | None,
-        typer.Option(metavar="0.4", help="Make the roster for `keyquorum-coordinator migrate` yourself."),
+        typer.Option(
+            metavar="0.4|0.6",
+            help="Raise the minimum cluster version, when all nodes and clients are upgraded. This cannot be undone.",
+        ),
     ] = None,
     certificates: Annotated[
         bool,
