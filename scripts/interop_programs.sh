@@ -25,6 +25,8 @@ programs() {
     provide conda   "minio-client"                                         "mc"                                            "the store's benchmark"
     provide npm     "azurite@3.35.0"                                       "azurite-blob"                                  "Azure stores"
     provide pypi    "prefect==3.10.0"                                      "prefect"                                       "orchestrators"
+    provide pypi    "dagster==1.13.35"                                     "dagster"                                       "orchestrators"
+    provide pypi    "apache-airflow==3.4.1"                                "airflow"                                       "orchestrators"
     provide pypi    "distributed==2027.1.0 numpy pandas"                  "dask"                                          "the executor's benchmark"
 }
 

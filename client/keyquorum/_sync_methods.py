@@ -67,6 +67,8 @@ class SyncMethods(ABC):
 
     submit = _blocking(AsyncClient.submit)
     submit_array = _blocking(AsyncClient.submit_array)  # type: ignore[arg-type]  # an option could be named self
+    array = _blocking(AsyncClient.array)
+    cancel_array = _blocking(AsyncClient.cancel_array)
     submit_packed = _blocking(AsyncClient.submit_packed)
     fetch_packed = _blocking(AsyncClient.fetch_packed)
     fetch_checkpoint = _blocking(AsyncClient.fetch_checkpoint)
@@ -101,6 +103,7 @@ class SyncMethods(ABC):
     service_update = _blocking(AsyncClient.service_update)
     services = _blocking(AsyncClient.services)
     service_export = _blocking(AsyncClient.service_export)
+    service_logs = _iterating(AsyncClient.service_logs)
     service_scale = _blocking(AsyncClient.service_scale)
     service_revoke = _blocking(AsyncClient.service_revoke)
     key_export = _blocking(AsyncClient.key_export)

@@ -12,6 +12,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import threading
@@ -30,6 +31,7 @@ from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.files.profiles import find_profile, has_joined
 from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.session import CONFIRM_GRACE, Session
+from keyquorum.jobs.guards import GuardedJobs
 from keyquorum.secrets.defaults import DEFAULT_NAME
 from keyquorum_core.errors import KeyquorumError
 
@@ -67,6 +69,8 @@ class AsyncClient(AsyncMethods):
         self._session = session = Session(profile, passphrase=passphrase, confirm_grace=confirm_grace, clock=clock)
         session.reason = session.reason if reason is None else reason
         session.approvals = lambda *asked: self._approvals.waiting(*asked)
+        self._guarded = GuardedJobs()
+        self._abandoning = asyncio.Lock()
         self._ciphers: WeakSet[AsyncCipher] = WeakSet()
 
     @cached_property
@@ -119,22 +123,45 @@ class AsyncClient(AsyncMethods):
     async def cancel_on_error(self, *jobs: JobId) -> AsyncIterator[None]:
         """Cancel the jobs if the ``with`` block raises an exception, for example after Ctrl-C or a timeout.
 
-        The exception propagates, with a note for each job that had not finished.
+        The exception propagates, with a note for each job that had not finished. The jobs are also cancelled if the
+        client is closed while another task is in the block.
         """
         job_ids = [job_id_of(job) for job in jobs]
-        try:
-            yield
-        except BaseException as cause:
-            await self._abandon(job_ids, cause)
-            raise
+        with self._guarded.holding(job_ids):
+            try:
+                yield
+            except BaseException as cause:
+                await self._abandon(job_ids, cause)
+                raise
 
     async def _abandon(self, job_ids: Sequence[str], cause: BaseException) -> None:
+        """Cancel the jobs, unless :meth:`close` or SIGTERM has just done so. ``cause`` gets a note for each."""
+        async with self._abandoning:
+            notes = {job_id: self._guarded.notes.get(job_id) for job_id in job_ids}
+        notes |= await self._cancel_quietly([job_id for job_id, note in notes.items() if note is None])
+        for note in filter(None, notes.values()):
+            cause.add_note(note)
+
+    async def _abandon_guarded(self) -> None:
+        """Cancel the jobs of all open blocks of :meth:`cancel_on_error`."""
+        async with self._abandoning:
+            if job_ids := [job_id for job_id in self._guarded.job_ids() if job_id not in self._guarded.notes]:
+                notes = await self._cancel_quietly(job_ids)
+                self._guarded.notes.update(notes)
+                for note in filter(None, notes.values()):
+                    logging.getLogger("keyquorum").warning("%s", note)
+
+    async def _cancel_quietly(self, job_ids: Sequence[str]) -> dict[str, str]:
         from keyquorum.jobs.cancelling import cancel_abandoned
 
-        await cancel_abandoned(partial(self.cancel, why="its caller no longer waits for it"), job_ids, cause)
+        return await cancel_abandoned(partial(self.cancel, why="its caller no longer waits for it"), job_ids)
 
     async def close(self) -> None:
-        """Close the connections and discard the keys. It is safe to call this more than once."""
+        """Close the connections and discard the keys. It is safe to call this more than once.
+
+        It first cancels the jobs of open blocks of :meth:`cancel_on_error`.
+        """
+        await self._abandon_guarded()
         for each in list(self._ciphers):
             each.close()
         await self._session.close()

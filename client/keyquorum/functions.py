@@ -32,6 +32,7 @@ from keyquorum.executor.snapshots import ValueSnapshots
 from keyquorum.executor.values import read_error, read_value, with_source_lines
 from keyquorum.executor.versions import note_differences
 from keyquorum.jobs.idempotency import CallKey, check_key
+from keyquorum.jobs.outcomes.diagnosis import last_text
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.sync import Client, connect
@@ -100,15 +101,17 @@ class JobFunction[**P, R](RunsAsJob):
         """
         with self._connected() as client:
             job = self._submit(client, arguments, keywords)
+            is_retried = bool(self._settings.job.options.get("idempotency_key"))
             try:
-                if shows_output(self._settings.show_output):
-                    client._run(_show_log(client._async, job))
-                return self._result(client, job, None)
+                with nullcontext() if is_retried else client._guarding([job.id]):
+                    if shows_output(self._settings.show_output):
+                        client._run(_show_log(client._async, job))
+                    return self._result(client, job, None)
             except KeyquorumError as error:
                 error.details.setdefault("job", job.id)
                 raise
             except BaseException as cause:
-                if self._settings.job.options.get("idempotency_key") and not isinstance(cause, KeyboardInterrupt):
+                if is_retried and not isinstance(cause, KeyboardInterrupt):
                     raise
                 with client.cancel_on_error(job):
                     raise
@@ -179,7 +182,7 @@ class JobFunction[**P, R](RunsAsJob):
             if program.REFUSAL in error.result.files:
                 raise refusal(error.result.files[program.REFUSAL]) from None
             explain(error)
-            error.add_note(with_source_lines(printable(error.result.log[-4096:].decode("utf-8", "replace"))))
+            error.add_note(with_source_lines(printable(last_text(error.result.log, 4096))))
             _note_versions(error, error.result)
             if program.ERROR in error.result.files:
                 raised = read_error(error.result.files[program.ERROR], allow_pickle=self._settings.job.allow_pickle)

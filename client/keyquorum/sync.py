@@ -23,8 +23,9 @@ from keyquorum.cluster.connection import check_process
 from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import CONFIRM_GRACE
+from keyquorum.jobs.guards import before_sigterm
 from keyquorum.secrets.defaults import DEFAULT_NAME
-from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_runtime.tls.caller_tls import renewals_ended
 
 if TYPE_CHECKING:
@@ -141,15 +142,42 @@ class Client(SyncMethods):
     def cancel_on_error(self, *jobs: JobId) -> Iterator[None]:
         """Cancel the jobs if the ``with`` block raises an exception, for example after Ctrl-C or a timeout.
 
-        The exception propagates, with a note for each job that had not finished.
+        The exception propagates, with a note for each job that had not finished. The jobs are also cancelled if the
+        client is closed while another thread is in the block, or if SIGTERM arrives while the main thread is in it.
         """
         job_ids = [job_id_of(job) for job in jobs]
+        with self._guarding(job_ids):
+            try:
+                yield
+            except BaseException as cause:
+                self._abandon(job_ids, cause)
+                raise
+
+    def _abandon(self, job_ids: Sequence[str], cause: BaseException) -> None:
+        from keyquorum.jobs.cancelling import may_still_run
+
         try:
+            self._run(self._async._abandon(job_ids, cause))
+        except KeyquorumError:
+            if self._closed and self._process == os.getpid() and threading.current_thread() is not self._thread:
+                self._thread.join()  # the thread that closes the client cancels the jobs first
+            for job_id in job_ids:
+                if note := self._async._guarded.notes.get(job_id, may_still_run(job_id)):
+                    cause.add_note(note)
+
+    @contextmanager
+    def _guarding(self, job_ids: Sequence[str]) -> Iterator[None]:
+        """Cancel the jobs if the client is closed or the process is terminated during the block."""
+        with self._lock:
+            loop = None if self._closed else self._running_loop()
+
+        def abandon() -> None:
+            # The interrupted thread may hold the lock of `_run`.
+            if loop is not None and not self._closed and self._process == os.getpid():
+                asyncio.run_coroutine_threadsafe(self._async._abandon_guarded(), loop).result()
+
+        with self._async._guarded.holding(job_ids), before_sigterm(abandon):
             yield
-        except BaseException as cause:
-            if not self._closed:
-                self._run(self._async._abandon(job_ids, cause))
-            raise
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         """Start the background thread at the first call, so that a client can be made before a fork."""
@@ -185,7 +213,8 @@ class Client(SyncMethods):
     def close(self) -> None:
         """Close the connections, discard the keys and stop the background thread. It is safe to repeat the call.
 
-        Calls that are still running in other threads are cancelled.
+        Calls that are still running in other threads are cancelled, and so are the jobs of open blocks of
+        :meth:`cancel_on_error`.
         """
         with self._lock:
             closed, self._closed = self._closed, True
@@ -199,6 +228,7 @@ class Client(SyncMethods):
             self._loop.close()
 
     async def _shut_down(self) -> None:
+        await self._async._abandon_guarded()
         await renewals_ended()
         if interrupted := [task for task in asyncio.all_tasks() if task.cancelling()]:
             await asyncio.wait(interrupted, timeout=_CLEAN_UP_SECONDS)  # an interrupted submit cancels its job

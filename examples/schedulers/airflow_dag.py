@@ -1,7 +1,7 @@
 """An Airflow 3 DAG that submits a job, runs it, and fetches its result.
 
 Tasks in the queue "home" need KEYQUORUM_PROFILE and the passphrase. Those in "confidential" run on attested machines,
-and get only the job's id.
+and get only the job's id. If the run fails or is cancelled, its teardown cancels the job.
 """
 
 from airflow.providers.standard.operators.bash import BashOperator
@@ -31,4 +31,11 @@ with DAG("keyquorum_job", schedule=None, params=PARAMS, default_args={"append_en
     fetch = BashOperator(
         task_id="fetch", queue="home", env=submitted, bash_command='keyquorum job result "$JOB" --out "$OUT/$JOB"'
     )
-    submit >> run >> fetch
+    # A job that has finished cannot be cancelled, which is no failure here.
+    cancel = BashOperator(
+        task_id="cancel",
+        queue="home",
+        env=submitted,
+        bash_command='keyquorum job cancel "$JOB" || keyquorum job show "$JOB" | grep -E "state +(completed|failed)"',
+    )
+    submit >> run >> fetch >> cancel.as_teardown(setups=submit)

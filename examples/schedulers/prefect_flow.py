@@ -1,6 +1,6 @@
 """Runs a job's folder once for each day, however often Prefect retries: ``python prefect_flow.py FOLDER DAY``.
 
-It uses your default profile, and the key in ``KEYQUORUM_KEY``.
+It uses your default profile, and the key in ``KEYQUORUM_KEY``. Cancelling the run cancels the job.
 """
 
 import os
@@ -17,7 +17,8 @@ def is_worth_a_retry(task, run, state):
 
 @task(retries=3, retry_delay_seconds=60, retry_condition_fn=is_worth_a_retry)
 def submit(client, folder, day):
-    return client.submit(folder, key=os.environ["KEYQUORUM_KEY"], name=f"nightly {day}", idempotency_key=day)
+    key = os.environ["KEYQUORUM_KEY"]
+    return client.submit(folder, key=key, name=f"nightly {day}", idempotency_key=day, rerun_failed=True)
 
 
 @task(retries=3, retry_delay_seconds=60, retry_condition_fn=is_worth_a_retry)
@@ -30,7 +31,8 @@ def fetch(client, job, out):
 def nightly(folder, day):
     with keyquorum.connect() as client:
         job = submit(client, folder, day)
-        fetch(client, job, f"result-{day}-{job.id}")
+        with client.cancel_on_error(job):  # outside the task, so that its retries find the job still running
+            fetch(client, job, f"result-{day}-{job.id}")
     return job.id
 
 

@@ -4,7 +4,6 @@ import os
 import signal
 import subprocess
 import sysconfig
-import urllib.request
 from pathlib import Path
 
 import pytest
@@ -12,17 +11,13 @@ import pytest
 from keyquorum_local.cluster import Cluster
 from tests.support import forked
 from tests.support.cluster import KEY, Running, lay_out
-from tests.support.outside.programs import PATIENCE, environment, free_port, program, running
+from tests.support.outside.prefect import prefect
+from tests.support.outside.programs import PATIENCE, environment, program
 from tests.support.software import write
 
+__all__ = ["prefect"]
+
 FLOW = Path(__file__).parents[2] / "examples" / "schedulers" / "prefect_flow.py"
-NO_TELEMETRY = {
-    "DO_NOT_TRACK": "1",
-    "PREFECT_SERVER_ANALYTICS_ENABLED": "false",
-    "PREFECT_CLOUD_ENABLE_ORCHESTRATION_TELEMETRY": "false",
-    "PREFECT_TELEMETRY_ENABLE_RESOURCE_METRICS": "false",
-    "PREFECT_SERVER_UI_ENABLED": "false",
-}
 # Prefect's Python finds keyquorum behind its own packages. With DIE, it is killed when its upload has begun.
 LAUNCH = f"""
 import functools, os, runpy, signal, site, sys
@@ -37,22 +32,6 @@ if os.environ.get("DIE"):
     keyquorum.Client.submit = functools.partialmethod(keyquorum.Client.submit, progress=die)
 runpy.run_path({str(FLOW)!r}, run_name="__main__")
 """
-
-
-@pytest.fixture
-def prefect(tmp_path):
-    """The variables of a Prefect server's clients."""
-    port = free_port()
-    api = f"http://127.0.0.1:{port}/api"
-    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-    def ready():
-        with direct.open(f"{api}/health", timeout=5):
-            return True
-
-    arguments = "server", "start", "--host", "127.0.0.1", "--port", port, "--no-services"
-    with running("prefect", *arguments, folder=tmp_path, ready=ready, **NO_TELEMETRY):
-        yield {"PREFECT_API_URL": api, **NO_TELEMETRY}
 
 
 @pytest.mark.timeout(600)

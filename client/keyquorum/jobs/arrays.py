@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import logging
 import operator
 import re
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
@@ -19,11 +20,12 @@ from typing import Final
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.files.own_keys import ProfileKeys
 from keyquorum.cluster.progress import ProgressCallback, silent
+from keyquorum.jobs.cancelling import has_finished
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.folder import JobFolder, read_folder
 from keyquorum.jobs.idempotency import files_digest
-from keyquorum.jobs.job import ARRAY_INDEX
+from keyquorum.jobs.job import ARRAY_INDEX, ARRAY_SIZE, Job
 from keyquorum.jobs.outcomes.verify import OpenedJob
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum_core.derivation import DerivedKey
@@ -33,6 +35,7 @@ from keyquorum_core.job.manifest import Subject
 
 MAX_ARRAY: Final = 10_000
 _AT_ONCE: Final = 8
+_LOG = logging.getLogger("keyquorum")
 _RANGE: Final = re.compile(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([1-9][0-9]{0,8}))?)?")
 
 
@@ -92,6 +95,7 @@ class ArrayFolder(JobFolder):
         first = job.manifest.options
         apart = {kind: source or job.binding.job_id for kind, source in first.apart.items()}
         options = replace(self.settings.options, executables=first.executables, pins=first.pins, apart=apart)
+        options = replace(options, blocks=first.blocks, sources=first.sources)
         settings = replace(self.settings, options=replace(options, folder_of=job.binding.job_id))
         files = (FolderFile.of(SHARED, shared.encode()),)
         return replace(self, files=files, settings=settings, hashed=job.manifest.subjects)
@@ -111,7 +115,7 @@ async def submit_all(
     pending = iter(indexes)
 
     async def one(folder: ArrayFolder, index: int) -> None:
-        done[index] = await submit(folder, {ARRAY_INDEX: str(index), "KEYQUORUM_ARRAY_SIZE": str(len(indexes))})
+        done[index] = await submit(folder, {ARRAY_INDEX: str(index), ARRAY_SIZE: str(len(indexes))})
 
     async def work(folder: ArrayFolder) -> None:
         while not errors and (index := next(pending, None)) is not None:
@@ -134,3 +138,45 @@ async def submit_all(
         ].next_step = f"{len(done)} jobs of the array were submitted and continue. {errors[0].next_step}".strip()
         raise errors[0]
     return {index: done[index] for index in indexes}
+
+
+def first_of_array(job: Job) -> str:
+    """The id of the job that uploaded the folder of this job's array. Raises :class:`MalformedError`."""
+    if job.array_index is None:
+        raise wrong("job", "the id of a job of an array", job.id)
+    return job.manifest.options.folder_of or job.id
+
+
+def by_index(member: Job, listed: Iterable[Job]) -> dict[int, Job]:
+    """The newest job for each index, from a list that begins with the newest. It warns if some are missing."""
+    jobs: dict[int, Job] = {}
+    for job in listed:
+        if job.array_index is not None:
+            jobs.setdefault(job.array_index, job)
+    # The size is signed, so the coordinator cannot hide a job from a cancellation.
+    if str(len(jobs)) != (size := member.manifest.options.env.get(ARRAY_SIZE)):
+        _LOG.warning("warning: the coordinator lists only %d of the array's %s jobs", len(jobs), size)
+    return dict(sorted(jobs.items()))
+
+
+async def cancel_all(jobs: Mapping[int, Job], cancel: Callable[[str], Awaitable[Job]]) -> dict[int, Job]:
+    """Cancel each job. The first error is raised after all of them were tried."""
+    cancelled, errors = dict(jobs), list[KeyquorumError]()
+    # The last jobs are still in the queue. They would start on the workers that the first ones leave.
+    last_first = reversed(jobs.items())
+    # That a job has finished is unverified, so the custodians are told about those too.
+    pending = iter(sorted(last_first, key=lambda entry: entry[1].final))
+
+    async def work() -> None:
+        for index, job in pending:
+            try:
+                cancelled[index] = await cancel(job.id)
+            except KeyquorumError as error:
+                if not has_finished(error):
+                    errors.append(error)
+
+    await asyncio.gather(*(work() for _ in range(_AT_ONCE)))
+    if errors:
+        errors[0].next_step = f"{len(errors)} jobs of the array may still run. Repeat the command."
+        raise errors[0]
+    return cancelled

@@ -18,6 +18,7 @@ from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, shown, to_verify
 
 ARRAY_INDEX = "KEYQUORUM_ARRAY_INDEX"
+ARRAY_SIZE = "KEYQUORUM_ARRAY_SIZE"
 FINAL_STATES = frozenset({"completed", "failed", "cancelled", "expired"})
 STATES = FINAL_STATES | {"submitted", "opened", "ready", "claimed", "attesting", "running", "uploading"}
 

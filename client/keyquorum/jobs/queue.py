@@ -27,11 +27,17 @@ def priority_of(value: int) -> int:
 
 
 async def list_jobs(
-    connection: ClientConnection, owner: LoadedKeys, limit: int, after: str, search: str = ""
+    connection: ClientConnection,
+    owner: LoadedKeys,
+    limit: int,
+    after: str,
+    search: str = "",
+    array: str = "",
 ) -> tuple[Job, ...]:
     """At most ``limit`` jobs, the newest first, read in pages. With ``after``, only those after this job in the list.
 
-    This machine does the ``search``, so that the coordinator does not learn it."""
+    This machine does the ``search``, so that the coordinator does not learn it. ``array`` is the id of an
+    array's first job: only that array is listed."""
     if not isinstance(limit, int) or limit < 0:  # type: ignore[redundant-expr]
         raise wrong("limit", "a whole number, 0 or more", limit)
     if not isinstance(search, str):
@@ -40,10 +46,10 @@ async def list_jobs(
     found: list[Job] = []
     listed, foreign = set[str](), 0
     while missing := limit - len(found):
-        if words and len(listed) >= _MOST_SEARCHED:
+        if (words or array) and len(listed) >= _MOST_SEARCHED:
             raise _too_many(after)
         # A search asks for whole pages, so their size tells the coordinator nothing about the matches.
-        wanted = _PAGE if words else min(_PAGE, missing)
+        wanted = _PAGE if words or array else min(_PAGE, missing)
         page = await connection.unary(connection.jobs.List, pb.ListJobsRequest(limit=wanted, after=after, paged=True))
         messages = parts(page, lambda each: each.jobs)[:wanted]
         for each in messages:
@@ -51,7 +57,7 @@ async def list_jobs(
             if after in listed:
                 raise RefusedError(Reason.STATE, "the coordinator lists a job twice", actual=after[:26])
             listed.add(after)
-        jobs = await asyncio.to_thread(_verified, messages, owner, words)
+        jobs = await asyncio.to_thread(_verified, messages, owner, words, array)
         # An heir signs with one identity under several names. The coordinator could mix their jobs.
         own = [
             each for each in jobs if (each.owner, each.manifest.owner_identity) == (owner.name, owner.owner_identity)
@@ -59,18 +65,24 @@ async def list_jobs(
         found += own[:missing]
         foreign += len(jobs) - len(own)
         # The coordinator could invent jobs of earlier identities without end.
-        if not (hint(page).more and hint(page).jobs) or foreign >= _PAGE:
+        if not (hint(page).more and hint(page).jobs) or foreign >= _PAGE or array in listed:
             break
     return tuple(found)
 
 
-def _verified(messages: list[UnverifiedValue[pb.Job]], owner: LoadedKeys, words: list[str]) -> list[Job]:
+def _verified(messages: list[UnverifiedValue[pb.Job]], owner: LoadedKeys, words: list[str], array: str) -> list[Job]:
     def identity_of(message: UnverifiedValue[pb.Job]) -> PublicIdentity:
         claimed = peek_manifest(to_verify(message).manifest)
         return claimed.owner_identity if claimed.owner == owner.name else owner.owner_identity
 
     matching = [each for each in messages if _matches(hint(each), owner.identity, words)]
+    if array:
+        matching = [each for each in matching if _is_in(hint(each), array)]
     return [job_from_wire(each, identity_of(each), reader=owner.identity) for each in matching]
+
+
+def _is_in(job: pb.Job, array: str) -> bool:
+    return job.job_id == array or peek_manifest(job.manifest).options.folder_of == array
 
 
 def _matches(job: pb.Job, reader: Identity, words: list[str]) -> bool:

@@ -17,7 +17,7 @@ from keyquorum_coordinator.jobs.stored.row_updates import not_found
 from keyquorum_coordinator.jobs.stored.states import FINAL
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.jobs.stored.uploads import WriteRight
-from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
+from keyquorum_core.changes.delegations import STORE, Delegation, only_the_teams_key
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS, RESUMED_FROM
@@ -141,3 +141,11 @@ def require_no_posing(
     if claimed.delegate.name != delegation.name:
         raise only_the_teams_key(peer.name)
     delegation.require_delegate(claimed.delegate, now)
+
+
+def require_may_name_outputs(delegation: Delegation, claimed: Manifest | KeyRequest) -> None:
+    """Only its submitter can make data sets of a job's outputs, so a job must not run in vain."""
+    if isinstance(claimed, Manifest) and claimed.options.outputs is not None:
+        delegation.require_action(STORE)
+        for name in claimed.options.outputs.paths:
+            delegation.require_name(name)

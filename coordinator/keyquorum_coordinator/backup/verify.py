@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import hashlib
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -26,6 +27,7 @@ from keyquorum_coordinator.backup.create import files_outside
 from keyquorum_coordinator.backup.file import About
 from keyquorum_coordinator.backup.restore import Places, RestoredCoordinator, restore_backup, unreadable_store
 from keyquorum_coordinator.config import CoordinatorConfig, load_config, read_trust
+from keyquorum_coordinator.data.job_outputs import stored_outputs
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED, JobState
 from keyquorum_coordinator.jobs.stored.uploads import object_path
 from keyquorum_coordinator.ledger.restoring.newest_file import pending_restore_id
@@ -40,14 +42,24 @@ from keyquorum_coordinator.storage.index.generations import restore_id_in
 from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.software import (
+    MAX_LIST_BYTES,
+    block_path,
+    digest_of,
+    list_id,
+    list_path,
+    owner_folder,
+    read_block_list,
+)
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
+from keyquorum_core.job.manifest import Manifest, peek_manifest
 from keyquorum_core.job.ranks import CHECKPOINT_PARTS
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.blocks.layout import BlockLayout, split_digests
 from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, RecordName, StoreRecord
 
-_WITH_OBJECTS: Final = (durable_objects.DATA_SET, durable_objects.JOB)
+_WITH_OBJECTS: Final = (durable_objects.DATA_SET, durable_objects.JOB, durable_objects.SERVICE)
 
 
 @dataclass(slots=True)
@@ -145,8 +157,13 @@ class _StoreCheck:
         # A deletion leaves a record too, so objects without any record show that the copy lacks records.
         for thing, prefix in with_objects.items():
             is_known = thing in in_store or thing in in_backup or thing in omitted
-            if not is_known and self._objects.sizes(prefix):
+            if not is_known and self._objects.sizes(prefix) and thing.id not in self._job_outputs:
                 self._note_problem(thing, "the store has its ciphertext, but neither store nor backup has its record")
+
+    @cached_property
+    def _job_outputs(self) -> set[str]:
+        """The digests of jobs' outputs, which have no record until their owners sign them."""
+        return {digest for job in self._objects.folders("jobs") for digest in stored_outputs(self._objects, job)}
 
     def _note_problem(self, thing: Thing, text: str) -> None:
         self._verified.problems.append(f"{thing.kind.name.replace('-', ' ')} {thing.id}: {text}")
@@ -175,12 +192,29 @@ class _StoreCheck:
         if thing.kind is durable_objects.DATA_SET and any(row["complete"] for row in rows.get("data_sets", ())):
             self._verified.counts["data_sets"] += 1
             self._check_data_set(DataSetHeader.open(rows["data_sets"][0]["header"]))
+        for service in rows.get("services", ()):
+            if not service["revoked"] and service["not_after"] > time.time():
+                self._check_software(peek_manifest(service["manifest"]))
         for artifact in rows.get("artifacts", ()) if thing.kind is durable_objects.JOB else ():
             kind = artifact["kind"]
             if artifact["complete"] and _is_retained(kind, rows["jobs"][0]):
                 self._verified.counts["results"] += kind == "result"
                 parts = [part for part in rows.get("artifact_parts", ()) if part["kind"] == kind]
                 self._check_artifact(thing.id, artifact, sorted(parts, key=lambda part: part["number"]))
+
+    def _check_software(self, manifest: Manifest) -> None:
+        """An agent cannot start without these blocks. A job's are not checked, because its owner can submit again."""
+        if not manifest.options.blocks:
+            return
+        what = "a block of its packages"
+        listed = self._read(list_path(manifest.owner, manifest.options.blocks), MAX_LIST_BYTES, what)
+        if list_id(listed) != manifest.options.blocks:
+            raise _damaged(what)
+        sizes = {} if self._reads_ciphertext else self._objects.sizes(owner_folder(manifest.owner))
+        for digest, size in read_block_list(listed).items():
+            path = block_path(manifest.owner, digest)
+            if sizes.get(path) != size and digest_of(self._read(path, size, what)) != digest:
+                raise _damaged(what)
 
     def _check_data_set(self, header: DataSetHeader) -> None:
         about = header.description

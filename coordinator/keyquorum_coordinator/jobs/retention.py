@@ -16,6 +16,7 @@ from sqlalchemy import false, select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import retained_headers, stored_results
+from keyquorum_coordinator.data.job_outputs import StoredOutputs
 from keyquorum_coordinator.jobs.releasing.evidence import forget_old
 from keyquorum_coordinator.jobs.stored import row_updates
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
@@ -101,6 +102,7 @@ class Retention:
         own = select(ArtifactRow.kind).where(ArtifactRow.job_id == job_id)
         kinds = set(await self._database.read(lambda session: session.scalars(own).all()))
         await self._database.write(partial(stored_results.note_deletion, job_id, int(self._clock())))
+        await StoredOutputs(self._database, self._artifacts.objects).delete_unsigned(job_id)
 
         def hide(session: Session) -> bool:
             """From now on, no further job can take its parts. Returns whether one has."""

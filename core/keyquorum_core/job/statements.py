@@ -7,13 +7,13 @@ docs/spec/manifest.md.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.derivation import MOST_KEYS
-from keyquorum_core.encoding.names import SHA256_HEX, is_printable, within
+from keyquorum_core.encoding.names import KEY_ID, SHA256_HEX, is_printable, within
 from keyquorum_core.encoding.record_fields import (
     Bool,
     Count,
@@ -28,6 +28,7 @@ from keyquorum_core.encoding.record_fields import (
     optional,
     read_members,
     records,
+    table,
     text,
     texts,
     write_members,
@@ -35,6 +36,7 @@ from keyquorum_core.encoding.record_fields import (
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.candidates import CandidateKey
+from keyquorum_core.job.outputs import MAX_OUTPUTS
 from keyquorum_core.job.shared_fields import MAX_NODES
 
 OPENING_TYPE: Final = "application/vnd.keyquorum.opening.v1+json"
@@ -150,6 +152,7 @@ class ResultStatement(JsonRecord, SignedRecord):
     ``worker`` is the fingerprint of that key. ``exit_code`` is that of the process; if it is negative, a signal ended
     the process. ``reason`` explains an ``outcome`` other than ``completed``. ``artifacts`` may have ``result`` and
     ``log``. On several machines, ``ranks`` has the digest of the key of each rank with which this worker ran the job.
+    ``outputs`` has the SHA-256 of the unsigned header of each output, by its name.
     """
 
     NAME: ClassVar[str] = "result statement"
@@ -166,6 +169,9 @@ class ResultStatement(JsonRecord, SignedRecord):
     started_at: Time
     finished_at: Time
     ranks: Annotated[tuple[str, ...], optional(texts(text(SHA256_HEX), MAX_NODES, 2, in_order=False), ())] = ()
+    outputs: Annotated[Mapping[str, str], optional(table(text(KEY_ID), text(SHA256_HEX), MAX_OUTPUTS), {})] = field(
+        default_factory=dict
+    )
 
     def __post_init__(self) -> None:
         JsonRecord.__post_init__(self)

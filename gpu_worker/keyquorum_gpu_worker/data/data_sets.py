@@ -10,6 +10,7 @@ from pathlib import Path
 
 from keyquorum_core.datasets.grant import Grant, needs_grant
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.outputs import InheritedLimits, inherit_limits
 from keyquorum_core.datasets.parts import DataInput, DataSetParts, SameKeys, inputs_digest, job_inputs
 from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.encoding.streams import ByteSource
@@ -55,6 +56,7 @@ class JobData:
         self.mounts: dict[str, Path] = {}
         self.inputs = b""
         """The digest of the headers and grants of the first release."""
+        self._inherited: InheritedLimits | None = None
 
     async def parts(self, documents: JobDocuments) -> DataSetParts | None:
         """The collector for the next release. It gets parts only if custodians have checked exactly these grants."""
@@ -87,6 +89,12 @@ class JobData:
             raise RefusedError(
                 Reason.GRANT, "a grant limits the outputs, so it allows no streaming", next_step="Remove `stream`."
             )
+        if options.outputs is not None:
+            # An output would be a copy that no grant limits. Another owner can have the name of the job's owner.
+            if grants:
+                raise RefusedError(Reason.GRANT, "a job that reads another owner's data cannot make data sets")
+            read = [header.description for header in parts.headers[parts.gives_key :]]
+            self._inherited = inherit_limits(documents.manifest.owner, documents.manifest, read)
         self._streamed = options.stream
         if not self._asked:
             self.reviewers, self.inputs = reviewers, inputs_digest(inputs)
@@ -103,6 +111,13 @@ class JobData:
                 Reason.GRANT, "a grant that covers file modes has replaced the job's", next_step="Submit the job again."
             )
         return parts
+
+    def limits_of_outputs(self, manifest: Manifest) -> InheritedLimits:
+        """What the job's outputs inherit from the headers that the custodians have checked."""
+        if not manifest.options.data:
+            return inherit_limits(manifest.owner, manifest, ())
+        assert self._inherited is not None  # noqa: S101 - the job's key came with its data sets
+        return self._inherited
 
     @property
     def restricted(self) -> bool:

@@ -36,6 +36,7 @@ from keyquorum_gpu_worker.cluster.key_release import may_get_quorum, obtain_key
 from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
 from keyquorum_gpu_worker.cluster.transfer import CHUNK_BYTES, patient, upload
 from keyquorum_gpu_worker.data.data_sets import JobData
+from keyquorum_gpu_worker.data.outputs import SealedOutput, upload_output
 from keyquorum_gpu_worker.jobs.attempt.channel import JobChannel
 from keyquorum_gpu_worker.jobs.attempt.checkpoints import LastCheckpoint, not_saved
 from keyquorum_gpu_worker.jobs.attempt.context import JobLostError, Surroundings
@@ -161,6 +162,7 @@ class _Work:
         self._meeting: Meeting | None = None
         self._head_start: HeadStart | None = None
         self._last_checkpoint: LastCheckpoint | None = None
+        self._data_sets: list[SealedOutput] = []
         self._renew_now = asyncio.Event()
         self._stop = stop
         self._lost = lost
@@ -218,6 +220,7 @@ class _Work:
                     sealed = await self._make(documents, keys, combination.key, grant, end, beat, files)
                     del combination  # only ciphertext is left
                     await self._deliver_checkpoint(documents, beat)
+                    await self._deliver_data_sets(documents, end, beat)
                     await self._deliver(documents, keys, end, beat, sealed)
                 except JobLostError:
                     raise
@@ -275,6 +278,7 @@ class _Work:
                 execution = RankExecution(meeting, *work, RankInterim(*live, meeting), self._data)
             sealed = await execution.run(files)
             self._last_checkpoint = execution.last_checkpoint
+            self._data_sets = execution.data_sets
             self._telemetry.close("ended", {"outcome": end.outcome, "exit_code": end.exit_code})
         finally:
             end.forget()
@@ -391,6 +395,17 @@ class _Work:
         else:
             await beat.announce("uploading", "last checkpoint saved")
 
+    async def _deliver_data_sets(self, documents: JobDocuments, end: JobOutcome, beat: Heartbeat) -> None:
+        """Upload the job's outputs. The statement names all of them, or none."""
+        until, waits = documents.manifest.not_after, self._with.waits(beat, "uploading")
+        try:
+            for output in self._data_sets:
+                await upload_output(self._with.link, documents.job_id, output, until=until, waits=waits)
+        except KeyquorumError as error:
+            end.refuse(error)
+        else:
+            end.outputs = {output.header.description.name: output.header.sha256 for output in self._data_sets}
+
     async def _deliver(
         self,
         documents: JobDocuments,
@@ -474,6 +489,7 @@ class _Work:
             except KeyquorumError as error:
                 if error.details.get("sign_as") == "cancelled":
                     end.outcome, end.reason = "cancelled", "the job was cancelled when its program had already ended"
+                    end.outputs = {}
                     if self._data.restricted:  # only completed jobs deliver
                         end.artifacts.pop("result", None)
                     end.sign(int(self._with.clock()))

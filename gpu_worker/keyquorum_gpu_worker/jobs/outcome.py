@@ -58,6 +58,7 @@ class JobOutcome:
         self.layers: dict[str, object] = {}
         self.log = bytearray()
         self.artifacts: dict[str, ArtifactDigest] = {}
+        self.outputs: dict[str, str] = {}
         self.statement = b""
 
     @property
@@ -95,6 +96,7 @@ class JobOutcome:
             started_at=self._started_at,
             finished_at=max(finished_at, self._started_at),
             ranks=self._ranks,
+            outputs=self.outputs,
         )
         self.statement = sign_result(statement, self._keys.identity)
 

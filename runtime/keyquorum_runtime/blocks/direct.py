@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, Self
 
@@ -22,6 +22,7 @@ class Direct:
 
     def __init__(self, threads: int, passing: int = 0) -> None:
         self._threads = ThreadPoolExecutor(threads, thread_name_prefix="blocks")
+        self._lanes = threads
         self._idle: list[StoreConnection] = []
         self._buffers = Buffers(passing)
 
@@ -40,6 +41,22 @@ class Direct:
 
     async def in_thread[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await asyncio.wrap_future(self._threads.submit(work, *args, **kwargs))
+
+    async def for_each(self, count: int, work: Callable[[int], Awaitable[None]]) -> None:
+        """Run ``work`` for the indices below ``count``, one for each thread at a time. The first error ends all."""
+        indices = iter(range(count))
+
+        async def lane() -> None:
+            for index in indices:
+                await work(index)
+
+        lanes = [asyncio.create_task(lane()) for _ in range(self._lanes)]
+        try:
+            await asyncio.gather(*lanes)
+        finally:
+            for task in lanes:
+                task.cancel()
+            await asyncio.gather(*lanes, return_exceptions=True)
 
     async def exchange(self, url: str, path: str, size: int, data: Pieces | None = None) -> bytes | memoryview:
         """Write ``data`` to the object ``path``, or read at most ``size`` bytes of it, NOT VERIFIED.

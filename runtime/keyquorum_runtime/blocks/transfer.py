@@ -17,7 +17,7 @@ from typing import Final, Protocol
 import grpc.aio
 
 from keyquorum_core.datasets.body import segments_of
-from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.header import DataSetDescription
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import SMALL_BYTES
 from keyquorum_protos.v1 import data_store_pb2 as pb
@@ -47,6 +47,35 @@ class Coordinator(Protocol):
     def transient(self, error: grpc.aio.AioRpcError) -> bool: ...
 
 
+class DescribedBody(Protocol):
+    """The header of a data set, signed or not."""
+
+    @property
+    def description(self) -> DataSetDescription: ...
+    @property
+    def digest(self) -> str: ...
+
+
+async def insist_on[T](
+    coordinator: Coordinator,
+    attempt: Callable[[], Awaitable[T]],
+    backoff: Backoff,
+    waits: Callable[[KeyquorumError], None],
+) -> T:
+    """As :func:`insist`, for an attempt that calls the coordinator."""
+
+    async def typed() -> T:
+        try:
+            return await attempt()
+        except grpc.aio.AioRpcError as error:
+            meant = coordinator.error(error)
+            if coordinator.transient(error) and not isinstance(meant, UnavailableError):
+                meant = UnavailableError(Reason.UNAVAILABLE, meant.message, actual=meant.actual)
+            raise meant from None
+
+    return await insist(typed, backoff, waits)
+
+
 class BlockTransfer(Direct):
     """Use it in an ``async with`` block, whose end waits for its threads.
 
@@ -56,7 +85,7 @@ class BlockTransfer(Direct):
     def __init__(
         self,
         coordinator: Coordinator,
-        header: DataSetHeader,
+        header: DescribedBody,
         patience: Callable[[], Backoff],
         waits: Callable[[KeyquorumError], None],
         *,
@@ -76,8 +105,8 @@ class BlockTransfer(Direct):
         self._job_id = job_id
         self._write_urls = WriteUrls(self._locate, min(connections // 2, 8))
         self._connections = asyncio.Semaphore(connections)
-        self._lanes = connections + 1  # so that no connection is idle while a block is hashed, or on its way to disk
-        super().__init__(self._lanes, self.layout.body_size)
+        # With one more thread, no connection is idle while a block is hashed, or on its way to disk.
+        super().__init__(connections + 1, self.layout.body_size)
         self._direct_from = 0.0
         self._urls = ReadUrls(self._locate, self._block, ())
 
@@ -93,19 +122,7 @@ class BlockTransfer(Direct):
 
     async def each_block(self, work: Callable[[int], Awaitable[None]]) -> None:
         """Run ``work`` for each block of the body, several at a time. The first error ends all of them."""
-        indices = iter(range(self.layout.count))
-
-        async def lane() -> None:
-            for index in indices:
-                await work(index)
-
-        lanes = [asyncio.create_task(lane()) for _ in range(self._lanes)]
-        try:
-            await asyncio.gather(*lanes)
-        finally:
-            for task in lanes:
-                task.cancel()
-            await asyncio.gather(*lanes, return_exceptions=True)
+        await self.for_each(self.layout.count, work)
 
     async def write(self, index: int, digest: bytes, data: bytes | memoryview) -> None:
         """Store a block. Raises the coordinator's refusal, or the last error when ``patience`` allows no more
@@ -173,16 +190,7 @@ class BlockTransfer(Direct):
         return hint(as_unverified(located))
 
     async def _insist[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
-        async def typed() -> T:
-            try:
-                return await attempt()
-            except grpc.aio.AioRpcError as error:
-                meant = self._coordinator.error(error)
-                if self._coordinator.transient(error) and not isinstance(meant, UnavailableError):
-                    meant = UnavailableError(Reason.UNAVAILABLE, meant.message, actual=meant.actual)
-                raise meant from None
-
-        return await insist(typed, self._patience(), self._waits)
+        return await insist_on(self._coordinator, attempt, self._patience(), self._waits)
 
     async def _relayed(self, block: pb.BlockName) -> UnverifiedValue[bytes] | None:
         pieces, left = [], self.layout.size(block.index)

@@ -18,11 +18,14 @@ import rfc8785
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from keyquorum_core.crypto.signing import Identity, sign
+from keyquorum_core.datasets.outputs import InheritedLimits, UnsignedHeader, describe_output
+from keyquorum_core.datasets.software import PLAIN_BYTES, SoftwareBlock, list_id, write_block_list
 from keyquorum_core.encoding import jcs
 from keyquorum_core.job import manifest as m
 from keyquorum_core.job import telemetry as t
 from keyquorum_core.job.file_hash import FileHash
 from keyquorum_core.job.options import JobOptions
+from keyquorum_core.job.outputs import OutputRequest
 from keyquorum_core.job.private import conceal
 from keyquorum_core.job.provenance import PROVENANCE_TYPE, ProvenanceStatement
 from keyquorum_core.job.statements import OPENING_TYPE_2
@@ -107,6 +110,82 @@ def manifest_options() -> None:
         vectors.append({"name": name, "operation": "parse", "payload": b64(changed), "expect": "MALFORMED"})
     vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
     write("manifest-options", "Options that custodians check; docs/spec/manifest.md", vectors)
+
+
+def manifest_software() -> None:
+    index, registry = "https://pypi.org/simple", "http://127.0.0.1:5000"
+    options = JobOptions(packages="python-3.13", architecture="x86_64", blocks="0a" * 16, sources=(registry, index))
+    data = m.payload(dataclasses.replace(example_manifest(identity("alice")), options=options))
+    tree = json.loads(data)
+    cases: dict[str, dict[str, object]] = {
+        "stored and public software": {},
+        "blocks is empty": {"blocks": ""},
+        "blocks is too long": {"blocks": "0a" * 32},
+        "sources is empty": {"sources": []},
+        "sources is not sorted": {"sources": [index, registry]},
+        "a source with a login": {"sources": ["https://a:b@pypi.org/simple"]},
+        "a source that ends in a slash": {"sources": [f"{index}/"]},
+        "a source that leaves its path": {"sources": [f"{index}/.."]},
+        "a source that is a file": {"sources": ["file:///etc"]},
+        "a source that is too long": {"sources": [f"{index}/{'a' * 65}"]},
+    }
+    vectors: list[Vector] = []
+    for name, changes in cases.items():
+        changed = jcs.dumps(tree | {"predicate": tree["predicate"] | changes})
+        vectors.append({"name": name, "operation": "parse", "payload": b64(changed), "expect": "MALFORMED"})
+    vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
+    write("manifest-software", "A manifest with stored and public software; docs/spec/software.md", vectors)
+
+
+def software() -> None:
+    vectors: list[Vector] = []
+    for length in (1, 4080, 4081, 100_000, PLAIN_BYTES):
+        block, _ = SoftwareBlock.encrypt(fixed("secret"), bytes(at % 251 for at in range(length)))
+        listed = list_id(write_block_list({block.digest: block.size}))
+        made = {"size": block.size, "key": block.key.hex(), "digest": block.digest.hex(), "list_id": listed}
+        vectors.append({"name": f"{length} bytes", "length": length, **made})
+    write("software", "Blocks whose byte i is i mod 251; docs/spec/software.md", vectors, secret=fixed("secret").hex())
+
+
+def manifest_outputs() -> None:
+    keys = tuple(recipient(f"seed {index}", "MLKEM768_X25519").public for index in range(2))
+    options = JobOptions(outputs=OutputRequest({"tuned": "runs/model"}, keys))
+    job = dataclasses.replace(example_manifest(identity("alice")), options=options)
+    data = m.payload(job)
+    tree = json.loads(data)
+    asked = tree["predicate"]["outputs"]
+    cases: dict[str, dict[str, object]] = {
+        "a job with an output": {},
+        "no output": {"paths": {}},
+        "an absolute path": {"paths": {"tuned": "/model"}},
+        "a path that leaves the folder": {"paths": {"tuned": "../model"}},
+        "a name that no data set can have": {"paths": {"Tuned": "model"}},
+        "no keys": {"keys": []},
+    }
+    vectors: list[Vector] = []
+    for name, changes in cases.items():
+        changed = jcs.dumps(tree | {"predicate": tree["predicate"] | {"outputs": asked | changes}})
+        vectors.append({"name": name, "operation": "parse", "payload": b64(changed), "expect": "MALFORMED"})
+    vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
+    write("manifest-outputs", "A manifest that asks for outputs; docs/spec/outputs.md", vectors)
+
+    about = describe_output(job, m.job_id(data), "demo", "tuned", InheritedLimits(("CH",), ()))
+    header = UnsignedHeader.seal(replace(about, layout="folder", body_size=4096), fixed("body key"), job)
+    described = header.description
+    headers = {
+        "an output of the job": header,
+        "another name": replace(header, description=replace(described, name="base")),
+        "another job": replace(header, description=replace(described, job="a" * 26)),
+        "another owner": replace(header, description=replace(described, owner="bob")),
+        "another classification": replace(header, description=replace(described, classification="public")),
+        "the key of a job": replace(header, description=replace(described, layout="job")),
+        "another epoch": replace(header, epoch=2),
+        "too few parts": replace(header, parts=1),
+    }
+    vectors = [{"name": name, "payload": b64(each.payload()), "expect": "WRONG_JOB"} for name, each in headers.items()]
+    vectors[0] |= {"expect": "ok", "digest": header.digest, "sha256": header.sha256}
+    vectors.append({"name": "not canonical", "payload": b64(header.payload() + b" "), "expect": "MALFORMED"})
+    write("output-header", "Unsigned headers for the first job of manifest-outputs; docs/spec/outputs.md", vectors)
 
 
 def manifest_private() -> None:
@@ -643,5 +722,15 @@ def telemetry() -> None:
 
 if __name__ == "__main__":
     make_named(
-        manifest, manifest_blake3, manifest_options, manifest_private, key_request_job, release, key_request, telemetry
+        manifest,
+        manifest_blake3,
+        manifest_options,
+        manifest_outputs,
+        manifest_software,
+        software,
+        manifest_private,
+        key_request_job,
+        release,
+        key_request,
+        telemetry,
     )

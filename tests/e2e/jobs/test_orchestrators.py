@@ -6,7 +6,10 @@ import json
 import os
 import pickle
 import shutil
+import signal
 import subprocess
+import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
@@ -166,6 +169,87 @@ def test_a_block_that_fails_cancels_its_jobs(client, job):
     with pytest.raises(KeyboardInterrupt, match=f"{lost.id} was cancelled"), client.cancel_on_error(lost):
         raise KeyboardInterrupt
     assert [client.job(each).state for each in (kept, lost)] == ["ready", "cancelled"]
+
+
+def test_a_client_that_closes_first_cancels_the_jobs_of_its_tasks(running, client, job):
+    def task():
+        with other.cancel_on_error(guarded):
+            other.result(guarded, progress=lambda report: waiting.set())
+
+    guarded, unguarded = (client.submit(job, **IDLE) for _ in range(2))
+    waiting = threading.Event()
+    with ThreadPoolExecutor() as threads, running.connect() as other:
+        future = threads.submit(task)
+        assert waiting.wait(30)
+    assert future.exception().__notes__ == [f"Job {guarded.id} was cancelled."]
+    assert [client.job(each).state for each in (guarded, unguarded)] == ["cancelled", "ready"]
+
+
+def test_an_asynchronous_client_that_closes_first_does_so_too(client, job):
+    async def flow():
+        async def task():
+            async with other.cancel_on_error(submitted):
+                guarding.set()
+                await asyncio.sleep(100)
+
+        guarding = asyncio.Event()
+        async with keyquorum.aio.connect(client.profile) as other:
+            waiting = asyncio.create_task(task())
+            await guarding.wait()
+        waiting.cancel()
+
+    submitted = client.submit(job, **IDLE)
+    asyncio.run(flow())
+    assert client.job(submitted).state == "cancelled"
+
+
+GUARDED = """
+import signal, sys, time, keyquorum
+if sys.argv[3] == "handled":  # as Airflow does
+    signal.signal(signal.SIGTERM, lambda *_: print("the usual handler", flush=True))
+with keyquorum.connect(sys.argv[1]) as client, client.cancel_on_error(sys.argv[2]):
+    signal.raise_signal(signal.SIGTERM)
+"""
+
+
+@pytest.mark.parametrize(("how", "ends"), [("default", (-signal.SIGTERM, "")), ("handled", (0, "the usual handler\n"))])
+def test_sigterm_cancels_a_guarded_job_and_keeps_its_usual_effect(running, client, job, how, ends):
+    submitted = client.submit(job, **IDLE)
+    command = [sys.executable, "-c", GUARDED, running.layout.profile, submitted.id, how]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert (done.returncode, done.stdout) == ends, done.stderr
+    assert client.job(submitted).state == "cancelled"
+
+
+def keyquorum_job(running, *words):
+    command = [*program("keyquorum"), "job", *words, "--profile", str(running.layout.profile)]
+    return forked.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+
+
+def test_a_terminated_command_cancels_its_job_on_request(running, client, job):
+    words = "submit", str(job), "--key", KEY, "--evidence", "tdx", "--wait", "--cancel-on-error"
+    with keyquorum_job(running, *words) as process:
+        submitted = next(line for line in process.stderr if line.startswith("job ")).split()[1]
+        process.terminate()
+        assert f"Job {submitted} was cancelled." in process.stderr.read()
+    assert client.job(submitted).state == "cancelled"
+
+
+def test_an_array_is_followed_and_cancelled_as_a_whole(running, client, job, caplog):
+    array = client.submit_array(job, "3,5,7", **IDLE)
+    other = client.submit_array(job, "3,5", **IDLE)
+    ids = {index: member.id for index, member in array.items()}
+    assert {index: member.id for index, member in client.array(array[5]).items()} == ids
+    with keyquorum_job(running, "show", ids[7], "--array", "--follow") as following:
+        with keyquorum_job(running, "cancel", ids[5], "--array") as cancelling:
+            assert cancelling.communicate()[1].strip() == "3 cancelled"
+        assert [line.split() for line in following.stdout] == [[str(i), id_, "cancelled"] for i, id_ in ids.items()]
+    assert [member.state for member in client.array(other[3]).values()] == ["ready", "ready"]
+
+    client.delete(ids[7])
+    assert list(client.array(ids[3])) == [3, 5]
+    assert "only 2 of the array's 3 jobs" in caplog.text
+    refused(Reason.MALFORMED, client.array, client.submit(job, **IDLE))
 
 
 @pytest.mark.parametrize(

@@ -62,6 +62,17 @@ def test_the_ranks_talk_and_the_result_has_the_output_log_and_evidence_of_each(r
     assert client.delete(submitted)
 
 
+def test_an_output_comes_from_the_first_rank_and_never_lacks_the_files_of_another(running, client, job):
+    outputs = {"of-ranks": "model"}
+    script = "Path('model').mkdir(); RANK or Path('model/weights').write_text('w')"
+    with client.result(submit(running, client, job, script, outputs=outputs), timeout=120) as result:
+        assert (result.outputs["of-ranks"].version, dict(result.files)) == (1, {})
+    sharded = submit(running, client, job, "Path('model').write_text(str(RANK))", outputs=outputs)
+    with refused(Reason.JOB_FAILED, client.result, sharded).result as result:
+        assert "this rank wrote to output of-ranks" in result.statement.reason
+        assert (result.outputs, sorted(result.files.values())) == ({}, [b"0", b"1"])
+
+
 def test_a_rank_that_fails_stops_the_others(running, client, job):
     script = "print('begun', flush=True); exchange('x'); time.sleep(100) if RANK == 0 else sys.exit(3)"
     with refused(Reason.JOB_FAILED, client.result, submit(running, client, job, script)).result as result:

@@ -161,6 +161,10 @@ def pack(
 
     The owner's copy of the job's key goes to the new file ``own_key``; by default it is in the user's state folder.
     """
+    if folder.settings.outputs:
+        raise RefusedError(
+            Reason.UNSUPPORTED, "a packed job cannot make data sets", next_step="Remove `[outputs]` from job.toml."
+        )
     settings, new_key = with_digests(folder.settings, {}), KeyToSeal(to, "job")
     subjects = folder.subjects(progress=progress)
     if settings.options.data:  # without a network, it is not known whether a grant needs these options

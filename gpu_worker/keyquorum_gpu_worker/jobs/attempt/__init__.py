@@ -4,6 +4,8 @@
 - ``execution``: unpacks the job, runs it, and encrypts its output
 - ``trial``: runs a job on sample data, without a cluster
 - ``outputs``: chooses the files of the result
+- ``output_files``: chooses the files of an output that becomes a data set
+- ``walk``: visits the files that a job has left
 - ``bundle``: finds the job's own bundle, or that of its array
 - ``live_artifacts``: the live log and the checkpoints of a job that runs
 - ``checkpoints``: when checkpoints are uploaded, and which one is restored

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import BinaryIO, cast
 
+from keyquorum_core.datasets.outputs import describe_output
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
@@ -21,12 +22,15 @@ from keyquorum_gpu_worker.cluster.documents import JobDocuments
 from keyquorum_gpu_worker.cluster.heartbeat import Heartbeat
 from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
 from keyquorum_gpu_worker.data.data_sets import JobData
+from keyquorum_gpu_worker.data.outputs import SealedOutput, seal_data_set
 from keyquorum_gpu_worker.jobs.attempt.bundle import find_bundle, revealed, stored_apart
 from keyquorum_gpu_worker.jobs.attempt.channel import JobChannel
 from keyquorum_gpu_worker.jobs.attempt.checkpoints import LastCheckpoint
 from keyquorum_gpu_worker.jobs.attempt.context import JobInterruptedError, JobLostError, Surroundings
 from keyquorum_gpu_worker.jobs.attempt.live_artifacts import Interim
+from keyquorum_gpu_worker.jobs.attempt.output_files import find_outputs
 from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs, collect_outputs
+from keyquorum_gpu_worker.jobs.environment.items import fetch_items
 from keyquorum_gpu_worker.jobs.environment.provider import Environment
 from keyquorum_gpu_worker.jobs.outcome import JobOutcome
 from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact, Unpacking, room_for_files, seal_log, seal_output
@@ -87,6 +91,9 @@ class Execution:
         self._begun = False
         self.last_checkpoint: LastCheckpoint | None = None
         """The caller of :meth:`run` uploads it."""
+        self.data_sets: list[SealedOutput] = []
+        """The job's outputs, which the caller of :meth:`run` uploads too."""
+        self._sealed_paths: list[str] = []
         self._is_private = documents.manifest.options.private
         # The coordinator's store accepts a log that is only a little larger than the output limit.
         self._log_bytes = min(around.log_bytes, (documents.manifest.resources.output_mib + 3) << 20)
@@ -128,6 +135,7 @@ class Execution:
                 self._enter("uploading")
                 await self._ended(folder)
                 if holder is None:
+                    await self._seal_data_sets(folder, files)
                     sealed["result"] = await self._seal_output(folder, files)
                 elif end.outcome == "cancelled":  # the grantee chose this moment, so there is nothing to review
                     wipe(end.log)
@@ -172,7 +180,33 @@ class Execution:
         """The job's program has ended."""
 
     def _outputs(self, folder: ScratchFolder) -> JobOutputs:
-        return self._data.allowed(collect_outputs(folder, self._documents.manifest.resources.output_mib << 20))
+        room = self._documents.manifest.resources.output_mib << 20
+        return self._data.allowed(collect_outputs(folder, room, self._sealed_paths))
+
+    async def _seal_data_sets(self, folder: ScratchFolder, files: ExitStack) -> None:
+        """Seal all outputs of a job that has completed, or none. What is not sealed stays in the result."""
+        manifest, job = self._documents.manifest, self._documents.job_id
+        if manifest.options.outputs is None or self._end.outcome != "completed":
+            return
+        limits = self._data.limits_of_outputs(manifest)
+        try:
+            outputs = await asyncio.to_thread(find_outputs, folder, manifest)
+            sealed = []
+            for name, output in outputs.items():
+                about = describe_output(manifest, job, self._with.roster.cluster, name, limits)
+                sink = files.enter_context(tempfile.TemporaryFile(dir=folder.path))  # noqa: SIM115
+                sealed.append(await seal_data_set(output, about, manifest, sink.fileno()))
+        except KeyquorumError as error:
+            self._refuse_outputs(error)
+        except OSError as error:
+            self._refuse_outputs(failure("an output could not be encrypted", error))
+        else:
+            self.data_sets, self._sealed_paths = sealed, [output.root for output in outputs.values()]
+
+    def _refuse_outputs(self, error: KeyquorumError) -> None:
+        """The statement is public, so only the log gets the values of the error, which can name files."""
+        self._end.log += f"[keyquorum: {error}]\n".encode(errors="replace")
+        self._end.refuse(type(error)(error.reason, error.message, next_step=error.next_step))
 
     async def _last_words(self, sealed: dict[str, EncryptedArtifact]) -> None:
         """Only the log is left to encrypt."""
@@ -198,6 +232,10 @@ class Execution:
             if not (part.kind == "software" and environment.cached):
                 await self._make_room(folder, environment, part.size)
                 await part.read(link, unpacking.read, waits)
+        if items := unpacking.items:
+            await self._make_room(folder, environment, sum(item.size for item in items))
+            await fetch_items(link, self._documents.job_id, self._documents.manifest, items, folder.path, user, waits)
+            unpacking.note_items()
         packed = self._documents.manifest.options.packed
         if self._data.fixed_modes or unpacking.parts or packed:  # it can then take long
             await asyncio.to_thread(unpacking.finish, fixed_modes=self._data.fixed_modes)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+from logging.handlers import BufferingHandler
 from unittest.mock import patch
 
 from keyquorum.jobs import cancelling
@@ -74,6 +76,28 @@ def queued(me: Person) -> None:
     me.facts.id = me.client.submit(job_folder(me), key=KEY, regions=[IDLE]).id
 
 
+def _queue_array(me: Person) -> None:
+    me.facts.ids = [job.id for job in me.client.submit_array(job_folder(me), "0-1", key=KEY, regions=[IDLE]).values()]
+    me.facts.id = me.facts.ids[1]
+
+
+def _whole_array(way: Way) -> Way:
+    """A call claims to have seen all jobs of an array, unless it warns."""
+
+    def without_warning(me: Person) -> object:
+        warnings = BufferingHandler(1000)
+        logging.getLogger("keyquorum").addHandler(warnings)
+        try:
+            answer = way(me)
+        finally:
+            logging.getLogger("keyquorum").removeHandler(warnings)
+        if warnings.buffer:
+            raise CommandFailedError("the coordinator hides jobs of the array")
+        return answer
+
+    return without_warning
+
+
 def _confirmed(way: Way) -> Way:
     """A cancellation claims that custodians have it, unless it warns."""
 
@@ -104,6 +128,17 @@ JOBS = [
             "cancel_on_error": _confirmed(_failing_block),
             "job cancel": _confirmed(printed("job cancel {id}")),
         },
+    ),
+    Changing(
+        prepare=_queue_array,
+        done=lambda me: all(me.stage.newest(cancelled_job(me.identity, job)) for job in me.facts.ids),
+        ways={"cancel_array": _whole_array(lambda me: me.client.cancel_array(me.facts.id))},
+    ),
+    Resolving(
+        prepare=_queue_array,
+        change=_queue_array,
+        truth=lambda me: me.facts.ids,
+        ways={"array": _whole_array(lambda me: [job.id for job in me.client.array(me.facts.id).values()])},
     ),
     Resolving(
         prepare=pack,

@@ -280,6 +280,7 @@ def show_data_set(found: DataSet, as_json: bool) -> None:
         ("regions", ", ".join(found.regions) or "any"),
         ("purposes", ", ".join(found.purposes) or "any"),
         *([("prepared", "yes, with a signed statement")] if found.prepared else []),
+        *([("made by job", found.job)] if found.job else []),
         ("pushed", _pushed(found)),
     )
     output.table("", ("", ""), rows)

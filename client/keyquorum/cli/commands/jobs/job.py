@@ -622,7 +622,7 @@ def logs(
         if as_json:
             output.emit({"job_id": job, "log": b"".join(parts).decode("utf-8", "replace")})
         else:
-            _print_log(parts)
+            print_log(parts)
 
 
 def telemetry(
@@ -662,7 +662,7 @@ def telemetry(
         output.line(f"The worker erased the key and the data: {found.reason}")
 
 
-def _print_log(parts: Iterable[bytes]) -> None:
+def print_log(parts: Iterable[bytes]) -> None:
     """The job's programs wrote the log, so it can contain escape sequences. A pipe often ends in a terminal too."""
     text = "\n"
     for text in codecs.iterdecode(parts, "utf-8", "replace"):

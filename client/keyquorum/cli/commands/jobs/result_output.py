@@ -52,13 +52,15 @@ def _some(names: Sequence[str], qualifier: str = "") -> str:
 
 def explain_failure(error: JobFailedError, folder: Path | None, *, as_json: bool) -> None:
     """Saves what a failed job left, shows the end of its log, and names the whole log in the error's next step."""
+    from keyquorum.jobs.outcomes.diagnosis import last_text
+
     result = error.result
     warn_if_simulated(result)
     if folder is not None:
         save(result, folder)
         if result.log and _LOG_NAME not in result.files:
             error.next_step = f"The whole log is saved in {folder / _LOG_NAME}."
-    lines = result.log[-_LAST_BYTES:].decode("utf-8", "replace").rstrip().splitlines()[-_LAST_LINES:]
+    lines = last_text(result.log, _LAST_BYTES).rstrip().splitlines()[-_LAST_LINES:]
     if lines and not as_json:
         output.note("The end of the job's log:")
         for line in lines:
@@ -73,6 +75,7 @@ def show(result: Result, saved: Sequence[str]) -> None:
     simulated = " (simulated)" if result.development else ""
     rows: list[tuple[str, object]] = [
         ("outcome", f"{statement.outcome}, exit code {result.exit_code}"),
+        *(("data set", f"{made.reference} ({made.size} bytes)") for made in result.outputs.values()),
         *(("file", f"{name} ({result.files.size(name)} bytes)") for name in result.files),
         ("job", result.job_id),
         ("ran", f"{output.when(statement.started_at)} to {output.when(statement.finished_at)}"),
@@ -89,4 +92,7 @@ def show(result: Result, saved: Sequence[str]) -> None:
     rows += [("note", statement.reason)] if statement.reason else []
     rows += [("doubt", f"{name}: {why}") for name, why in result.doubts.items()]
     output.table("", ("", ""), rows)
-    output.note(f"written: {', '.join(saved)}" if saved else "To write the files, use --out DIR.")
+    if saved:
+        output.note(f"written: {', '.join(saved)}")
+    elif result.files or not result.outputs:
+        output.note("To write the files, use --out DIR.")

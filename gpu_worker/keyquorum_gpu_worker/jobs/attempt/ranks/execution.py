@@ -12,6 +12,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.times import duration
 from keyquorum_gpu_worker.jobs.attempt.context import JobLostError
 from keyquorum_gpu_worker.jobs.attempt.execution import Execution
+from keyquorum_gpu_worker.jobs.attempt.output_files import written_outputs
 from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs, collect_outputs
 from keyquorum_gpu_worker.jobs.attempt.ranks.live_artifacts import Lines, log_room
 from keyquorum_gpu_worker.jobs.attempt.ranks.meeting import ENDED, READY, Meeting
@@ -150,7 +151,17 @@ class RankExecution(Execution):
         # The grantee can stop a job between two reviewed steps, by cancelling or starving one of its ranks.
         if self._data.limits is not None and self._end.outcome != "completed":
             return JobOutputs({}, "", too_large=False)
-        return self._parts.joined(self._data.allowed(collect_outputs(folder, self._parts.room)), self._data.limits)
+        own = collect_outputs(folder, self._parts.room, self._sealed_paths)
+        return self._parts.joined(self._data.allowed(own), self._data.limits)
+
+    async def _seal_data_sets(self, folder: ScratchFolder, files: ExitStack) -> None:
+        if not self._meeting.rank:
+            await super()._seal_data_sets(folder, files)
+        elif self._end.outcome == "completed":
+            # Otherwise the data set would silently lack this rank's files.
+            for name in await asyncio.to_thread(written_outputs, folder, self._documents.manifest):
+                step = "Let only rank 0 write to this path."
+                self._refuse_outputs(RefusedError(Reason.BUNDLE, f"this rank wrote to output {name}", next_step=step))
 
     async def _last_words(self, sealed: dict[str, EncryptedArtifact]) -> None:
         meeting, end = self._meeting, self._end
