@@ -212,7 +212,8 @@ class KeyquorumError(Exception):
         else:
             shown = {name: text for name, text in self.details.items() if name not in _VERBOSE_DETAILS}
             parts += details_for_people(self.message, shown)
-        lines = [f"refused: {self.reason}: {self.message}"]
+        label = "failed" if self.reason is Reason.JOB_FAILED else "refused"  # no one has refused a program with a bug
+        lines = [f"{label}: {self.reason}: {self.message}"]
         lines += [f"  {label}: {text}" for label, text in parts if text]
         return printable("\n".join(lines))
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import importlib.util
 import inspect
+import linecache
 import os
 import pickle
 import sys
@@ -92,6 +93,11 @@ def call_seeded(states: dict[str, Any], invocation: Invocation) -> Any:
 
 
 def describe(error: BaseException) -> bytes:
+    # For the caller's script, which is not here, Python would show the lines of this job's own main module.
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        file = frame.f_code.co_filename
+        if frame.f_globals.get("__name__") == "__main__" and not os.path.exists(file):
+            linecache.cache[file] = (0, None, [], file)
     return describe_error(error, _ADD_PACKAGE if isinstance(error, ModuleNotFoundError) else "")
 
 

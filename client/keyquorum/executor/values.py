@@ -24,6 +24,7 @@ from keyquorum.executor.results.limits import CopyBudget, exactly, list_of
 from keyquorum.executor.results.printed import make_plain
 from keyquorum.executor.results.reader import LIBRARY_FORMS, WRITERS, read_data
 from keyquorum.executor.writer import SCALARS, SENT_FILES
+from keyquorum.jobs.outcomes.diagnosis import EGRESS_ADVICE, shows_blocked_connection
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, printable
 
 SENT_CLASSES: Final[WeakSet[type]] = WeakSet()
@@ -89,6 +90,8 @@ def read_error(data: bytes, *, allow_pickle: bool = False) -> Exception:
     plain = (error for error in candidates if isinstance(error, Exception) and make_plain(error))
     error = next(plain, RuntimeError("the function was ended"))
     BaseException.add_note(error, note)
+    if shows_blocked_connection(note):
+        BaseException.add_note(error, EGRESS_ADVICE)
     return error
 
 

@@ -20,6 +20,7 @@ from keyquorum.executor.serving import LAST_CALL, NUMBER
 from keyquorum.executor.snapshots import PickledCall
 from keyquorum.jobs.channel import AttestedChannel, ChannelDialer, Proven
 from keyquorum.jobs.job import FINAL_STATES, own_manifest
+from keyquorum.jobs.outcomes.diagnosis import last_text
 from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum.jobs.outcomes.verify import verify_worker
@@ -255,7 +256,7 @@ class WarmJob:
         except JobFailedError as error:
             self._settle_by(error.result)
             explain(error)
-            error.add_note(printable(error.result.log[-4096:].decode("utf-8", "replace")))
+            error.add_note(printable(last_text(error.result.log, 4096)))
             return error
         except KeyquorumError as error:
             return error

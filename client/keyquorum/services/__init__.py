@@ -3,6 +3,7 @@
 - ``methods``: the client's methods for services
 - ``ledger_changes``: lists, updates and revokes them in the ledger
 - ``trial_of_update``: waits until an agent has started a new version
+- ``logs``: decrypts the output of its agents
 - ``record``: a service as its owner sees it
 - ``origin``: remembers the folder from which a service was made
 - ``folder``: reads ``service.toml`` and the files next to it

@@ -46,7 +46,7 @@ async def wait_until_started(
             raise StateError(
                 Reason.JOB_FAILED,
                 f"the new version of service {new.name} failed its trial: {printable(why)}",
-                next_step="Run `keyquorum service try DIR` to see its output. Then repeat the update.",
+                next_step=f"Run `keyquorum service logs {new.id}` to see its output. Then repeat the update.",
             )
         if new.state == "revoked":
             raise StateError(Reason.REVOKED, f"another command has revoked the new version of service {new.name}")
@@ -65,7 +65,7 @@ async def wait_until_started(
                 f"the new version of service {new.name} has not started",
                 expected=f"within {duration(timeout)}",
                 actual="an agent prepares it, or waits for its port" if new.running else "no agent has leased it",
-                next_step="Check the agent's log, or repeat the update with a longer --timeout.",
+                next_step=f"Run `keyquorum service logs {new.id}`, or repeat the update with a longer --timeout.",
             )
         else:
             ready_since = None

@@ -12,6 +12,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.row_updates import check_quarantine
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
+from keyquorum_coordinator.services import agents, logs
 from keyquorum_coordinator.services.agents import describe, is_serving, reserve_for_trial
 from keyquorum_coordinator.services.tables import ReplicaRow, ServiceRow
 from keyquorum_coordinator.storage.index import durable_objects
@@ -57,6 +58,7 @@ def add(new: NewJob, name: str, request: pb.CreateServiceRequest, now: int, sess
             bundle=request.bundle,
         )
         session.add(row)
+        logs.forget_old_versions(new.owner, name, session)
         if request.trial:
             reserve_for_trial(row, now, session)
         durable_objects.changed(session, durable_objects.SERVICE, row.service_id)
@@ -74,6 +76,15 @@ def scale(owner: str, service_id: str, replicas: int, now: int, session: Session
     row.replicas = replicas
     durable_objects.changed(session, durable_objects.SERVICE, service_id)
     return _message(row, now, session)
+
+
+def read_log(owner: str, service_id: str, after: int, now: int, session: Session) -> pb.ReadServiceLogResponse:
+    return logs.page(_owned(owner, service_id, session), after, now, session)
+
+
+def leave(service_id: str, agent: str, why: str, now: int, session: Session) -> None:
+    logs.record(service_id, agent, session)
+    agents.leave(service_id, agent, session, why=why, now=now)
 
 
 def revoke(owner: str, service_id: str, session: Session) -> None:

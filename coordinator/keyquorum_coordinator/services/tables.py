@@ -51,3 +51,16 @@ class ReplicaRow(Base):
     """When the agent counts as silent unless it reports again. 0 if it does not report."""
     starting: Mapped[bool] = mapped_column(Boolean, default=False, server_default=false())
     """Whether the agent has reported that it still downloads files or installs packages."""
+
+
+class ServiceLogRow(Base):
+    """An encrypted piece of a command's output. ``signer`` names one log of one agent, and ``start`` a place in it."""
+
+    __tablename__ = "service_logs"
+
+    service_id: Mapped[str] = mapped_column(String(26), primary_key=True)
+    number: Mapped[int] = mapped_column(BigInteger, primary_key=True)
+    agent: Mapped[str] = mapped_column(String(160))
+    signer: Mapped[str] = mapped_column(String(64))
+    start: Mapped[int] = mapped_column(BigInteger)
+    content: Mapped[bytes] = mapped_column(LargeBinary)

@@ -63,7 +63,7 @@ def _main(directory: Path, service: str, command: tuple[str, ...] | None, read: 
     from keyquorum_gpu_worker.services import footprint
     from keyquorum_gpu_worker.services.folder import ServiceFolder
     from keyquorum_gpu_worker.services.settings import FILE, FileAccess, parse_settings
-    from keyquorum_gpu_worker.services.watchdog import start_watchdog
+    from keyquorum_gpu_worker.services.watchdog import output_pipe, start_watchdog
     from keyquorum_runtime.disk.files import read_bytes
     from keyquorum_runtime.system.process import harden
 
@@ -79,14 +79,17 @@ def _main(directory: Path, service: str, command: tuple[str, ...] | None, read: 
         folder = ServiceFolder.shared(settings.folder) if command is None else ServiceFolder.private()
         harden()
         footprint.prepare()
-        keeper = start_watchdog(folder, for_command=command is not None)
+        output = None if command is None else output_pipe()
+        keeper = start_watchdog(folder, for_command=command is not None, output=output)
         with loading():
             from keyquorum_gpu_worker.config import load_config
             from keyquorum_gpu_worker.services.session import AgentSession, Exec
             from keyquorum_runtime.system import logs
 
         logs.configure()
-        session = AgentSession(settings, folder, None if command is None else Exec(command, read))
+        session = AgentSession(
+            settings, folder, None if command is None else Exec(command, read), output[0] if output else None
+        )
         raise typer.Exit(run_service(session.run(load_config(directory), keeper)))
     except OSError as error:
         step = f"Check the free memory, and the folder, owners and port in {FILE}."

@@ -149,6 +149,7 @@ def _environment(folder: ScratchFolder, resources: Resources, gpus: Mapping[int,
         "TMPDIR": str(folder.tmp),
         "LANG": "C.UTF-8",
         "PYTHONUNBUFFERED": "1",  # otherwise the last output of a killed job would be lost
+        "PYTHONFAULTHANDLER": "1",  # a segmentation fault then shows its Python line
         "PYTHONDONTWRITEBYTECODE": "1",
         "KEYQUORUM_OUTPUT": str(folder.output),
         "KEYQUORUM_CHECKPOINT": str(folder.checkpoint),

@@ -12,6 +12,7 @@ See docs/guides/owner/services.md.
 - ``lookup``: reads a secret for the service's program
 - ``watchdog``: a second process, which ends the service even if the agent cannot
 - ``confinement``: starts the service's command
+- ``output``: sends the command's output to its owner
 - ``footprint``: keeps the memory small
 - ``folder``: the folder in memory, and its erasure
 - ``port``: connects a channel to the command's port

@@ -7,12 +7,13 @@ import platform
 import threading
 from pathlib import Path
 
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import PACKAGES_MOUNT
 from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS
 from keyquorum_gpu_worker.jobs.environment.software import install
+from keyquorum_gpu_worker.sandbox.memory import free_space
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, remove_tree
 
 
@@ -20,9 +21,12 @@ def require_python(manifest: Manifest) -> None:
     """Raises :class:`RefusedError` (``UNSUPPORTED``) if the wheels are for another Python or processor."""
     options = manifest.options
     if options.packages and not {options.packages, options.architecture} <= ALWAYS:
+        python = ".".join(platform.python_version_tuple()[:2])
         raise RefusedError(
             Reason.UNSUPPORTED,
-            "the service's packages are for another machine",
+            # Only the message reaches the owner.
+            f'the service\'s packages are for another machine: this one needs python = "{python}" and '
+            f'architecture = "{platform.machine()}" in service.toml',
             expected=f"Python {platform.python_version()} on {platform.machine()}",
             actual=f"{options.packages} on {options.architecture}",
             next_step="Set `python` and `architecture` in service.toml, and create the service again.",
@@ -36,10 +40,13 @@ class ServicePackages:
     def __init__(self, base: Path) -> None:
         self._base = base
         self._installed: dict[str, ScratchFolder] = {}
+        self._digests: dict[str, str] = {}
+        """The ``software_digest`` of each version, by its nonce. A private manifest does not show it."""
 
     def has(self, manifest: Manifest) -> bool:
-        """Whether the wheels of this version are installed."""
-        return manifest.software_id in self._installed
+        """Whether the wheels of this version are installed. This and :meth:`provide` need the whole manifest."""
+        self._digests[manifest.nonce] = manifest.software_digest
+        return manifest.software_digest in self._installed
 
     def provide(self, top: Path, manifest: Manifest, user: int | None, stop: threading.Event, logs: bool) -> Path:
         """Return the version's virtual environment, and remove its wheels from ``top``, which has its code and data.
@@ -49,14 +56,16 @@ class ServicePackages:
         separate = PACKAGES_MOUNT in manifest.options.data
         source = top / (f"data{PACKAGES_MOUNT}" if separate else f"code/{SOFTWARE}")
         if not self.has(manifest):
-            self._installed[manifest.software_id] = self._install(source, manifest, user, stop, logs)
-        remove_tree(source if separate else source.parent)
-        return self._installed[manifest.software_id].work
+            self._installed[manifest.software_digest] = self._install(source, manifest, user, stop, logs)
+        if (wheels := source if separate else source.parent).exists():
+            remove_tree(wheels)
+        return self._installed[manifest.software_digest].work
 
     def keep_only(self, manifest: Manifest) -> None:
         """Remove the environments that this version does not use."""
-        for software_id in self._installed.keys() - {manifest.software_id}:
-            self._installed.pop(software_id).remove()
+        self._digests = {nonce: digest for nonce, digest in self._digests.items() if nonce == manifest.nonce}
+        for digest in self._installed.keys() - self._digests.values():
+            self._installed.pop(digest).remove()
 
     def _install(
         self, source: Path, manifest: Manifest, user: int | None, stop: threading.Event, logs: bool
@@ -67,8 +76,8 @@ class ServicePackages:
         self._base.mkdir(exist_ok=True)
         folder, log = ScratchFolder(self._base, user), bytearray()
         try:
-            install(source, None, folder, folder.free_bytes(), user, stop, log)
-        except RefusedError as error:
+            install(source, None, folder, free_space(folder), user, stop, log)
+        except KeyquorumError as error:
             folder.remove()
             if error.reason is not Reason.JOB_FAILED:
                 raise

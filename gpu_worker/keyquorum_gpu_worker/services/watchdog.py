@@ -18,6 +18,7 @@ import signal
 import socket
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NoReturn
 
@@ -30,56 +31,75 @@ _DYING_SECONDS: Final = 10  # a killed process needs time to give back much memo
 _LAST_LINES_SECONDS: Final = 5
 
 
-def start_watchdog(folder: ServiceFolder, *, for_command: bool) -> socket.socket:
-    """Returns a connection on which the keeper sends ``status``, ``stopped`` or ``error``. No thread may run yet."""
+def start_watchdog(folder: ServiceFolder, *, for_command: bool, output: tuple[int, int] | None = None) -> socket.socket:
+    """Returns a connection on which the keeper sends ``status``, ``stopped`` or ``error``. No thread may run yet.
+
+    The pipe ``output`` gets all output of the command. The caller keeps only its reading end."""
+    for_owner = None if output is None else output[1]
     ours, theirs = socket.socketpair()
     if child := os.fork():
         theirs.close()
         os.waitpid(child, 0)
+        if for_owner is not None:
+            os.close(for_owner)
         return ours
     try:
         ours.close()
         os.setsid()
         if for_command:
-            kernel.close_descriptors(theirs.fileno())
-            _hide_output_files(theirs)
+            # With the reading end, the command's last lines do not break its pipe after the agent was killed.
+            kernel.close_descriptors(theirs.fileno(), *output or ())
+            _hide_output_files(theirs, output)
             kernel.unshare(kernel.CLONE_NEWPID)
         if not os.fork():
-            _KeyAgent(theirs).run(folder)
+            _KeyAgent(theirs, for_owner).run(folder)
     except Exception as error:
         _say(theirs, error=str(error) if isinstance(error, OSError) else type(error).__name__)
     finally:
         os._exit(0)
 
 
-def _hide_output_files(agent: socket.socket) -> None:
+def output_pipe() -> tuple[int, int]:
+    """A pipe for a command's output."""
+    reader, writer = os.pipe()
+    os.fchmod(writer, 0o622)  # so that a command with another user can open /dev/stdout
+    return reader, writer
+
+
+def _hide_output_files(agent: socket.socket, for_owner: tuple[int, int] | None) -> None:
     """Put a new pipe before each output. A command could read or empty the agent's own, or change its mode."""
     together = os.path.sameopenfile(1, 2)  # one pipe keeps the order of their lines
     for outputs in [(1, 2)] if together else [(1,), (2,)]:
-        reader, writer = os.pipe()
-        os.fchmod(writer, 0o622)  # so that a command with another user can open /dev/stdout
+        reader, writer = output_pipe()
         if not os.fork():  # the keeper itself must never wait for a write
             os.close(writer)
             threading.Thread(target=_release_agent, args=(reader, agent), daemon=True).start()
-            _copy_output(reader, outputs[0])
+            if for_owner is not None:
+                os.close(for_owner[0])
+            _copy_output(reader, (for_owner[1], outputs[0]) if for_owner else outputs[:1])
         for output in outputs:
             os.dup2(writer, output)
         os.close(reader)
         os.close(writer)
 
 
-def _copy_output(reader: int, output: int) -> NoReturn:
+def _copy_output(reader: int, outputs: Sequence[int]) -> NoReturn:
     """This process keeps the agent's connection open, so the agent waits for the command's last lines."""
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, signal.SIG_IGN)
     while data := os.read(reader, 1 << 16):
-        with suppress(OSError):  # a full disk must not end the service
-            while data:
-                try:
-                    data = data[os.write(output, data) :]
-                except BlockingIOError:  # the agent's parent chooses whether the output blocks
-                    select.select([], [output], [])
+        for output in outputs:
+            _write_all(output, data)
     os._exit(0)
+
+
+def _write_all(output: int, data: bytes) -> None:
+    with suppress(OSError):  # a full disk must not end the service
+        while data:
+            try:
+                data = data[os.write(output, data) :]
+            except BlockingIOError:  # the agent's parent chooses whether the output blocks
+                select.select([], [output], [])
 
 
 def _release_agent(reader: int, agent: socket.socket) -> None:
@@ -101,8 +121,9 @@ def _now() -> float:
 
 
 class _KeyAgent:
-    def __init__(self, agent: socket.socket) -> None:
+    def __init__(self, agent: socket.socket, for_owner: int | None) -> None:
         self._agent = agent
+        self._for_owner = for_owner
         self._until, self._stop_seconds = math.inf, 0
         self._command, self._on_trial = 0, False
         self._signals, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -154,8 +175,11 @@ class _KeyAgent:
         self._command = os.fork()
         if not self._command:
             try:
-                command.become()
+                command.become(self._for_owner)
             except OSError as error:
+                if self._for_owner is not None:
+                    why = f"[keyquorum: {command.arguments[0]} cannot be started: {error}]\n"
+                    _write_all(self._for_owner, why.encode(errors="replace"))
                 # Like its output, the name of the program can be private.
                 _say(self._agent, error=f"{command.arguments[0]}: {error}" if command.logs else type(error).__name__)
             finally:

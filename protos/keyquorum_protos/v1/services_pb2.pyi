@@ -347,3 +347,123 @@ class LeaveServiceResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LeaveServiceResponse: _TypeAlias = LeaveServiceResponse  # noqa: Y015
+
+@_typing.final
+class AppendServiceLogRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    PIECE_FIELD_NUMBER: _builtins.int
+    service_id: _builtins.str
+    instance: _builtins.str
+    @_builtins.property
+    def piece(self) -> _coordinator_pb2.LogPiece:
+        """Its `signer` is a random name of this agent's log."""
+
+    def __init__(
+        self,
+        *,
+        service_id: _builtins.str = ...,
+        instance: _builtins.str = ...,
+        piece: _coordinator_pb2.LogPiece | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["piece", b"piece"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "piece", b"piece", "service_id", b"service_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AppendServiceLogRequest: _TypeAlias = AppendServiceLogRequest  # noqa: Y015
+
+@_typing.final
+class AppendServiceLogResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AppendServiceLogResponse: _TypeAlias = AppendServiceLogResponse  # noqa: Y015
+
+@_typing.final
+class ReadServiceLogRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    service_id: _builtins.str
+    after: _builtins.int
+    """The number of the last piece in the previous answer."""
+    def __init__(
+        self,
+        *,
+        service_id: _builtins.str = ...,
+        after: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "service_id", b"service_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadServiceLogRequest: _TypeAlias = ReadServiceLogRequest  # noqa: Y015
+
+@_typing.final
+class ServiceLogPiece(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    AGENT_FIELD_NUMBER: _builtins.int
+    PIECE_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    """Later pieces of a service have higher numbers."""
+    agent: _builtins.str
+    """WORKER/INSTANCE."""
+    @_builtins.property
+    def piece(self) -> _coordinator_pb2.LogPiece: ...
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+        agent: _builtins.str = ...,
+        piece: _coordinator_pb2.LogPiece | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["piece", b"piece"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent", b"agent", "number", b"number", "piece", b"piece"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServiceLogPiece: _TypeAlias = ServiceLogPiece  # noqa: Y015
+
+@_typing.final
+class ReadServiceLogResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PIECES_FIELD_NUMBER: _builtins.int
+    ENDED_FIELD_NUMBER: _builtins.int
+    ended: _builtins.bool
+    """The service is no longer in force, and no agent runs it."""
+    @_builtins.property
+    def pieces(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceLogPiece]:
+        """By number. Empty after the last one."""
+
+    def __init__(
+        self,
+        *,
+        pieces: _abc.Iterable[Global___ServiceLogPiece] | None = ...,
+        ended: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended", b"ended", "pieces", b"pieces"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadServiceLogResponse: _TypeAlias = ReadServiceLogResponse  # noqa: Y015

@@ -52,6 +52,11 @@ class ServicesStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.ScaleServiceRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.StoredService.FromString,
                 _registered_method=True)
+        self.ReadLog = channel.unary_unary(
+                '/keyquorum.v1.Services/ReadLog',
+                request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.ReadServiceLogRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.ReadServiceLogResponse.FromString,
+                _registered_method=True)
         self.Fetch = channel.unary_unary(
                 '/keyquorum.v1.Services/Fetch',
                 request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.FetchServiceRequest.SerializeToString,
@@ -72,6 +77,11 @@ class ServicesStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.StayRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.StayResponse.FromString,
                 _registered_method=True)
+        self.AppendLog = channel.unary_unary(
+                '/keyquorum.v1.Services/AppendLog',
+                request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.AppendServiceLogRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.AppendServiceLogResponse.FromString,
+                _registered_method=True)
         self.Leave = channel.unary_unary(
                 '/keyquorum.v1.Services/Leave',
                 request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.LeaveServiceRequest.SerializeToString,
@@ -84,7 +94,7 @@ class ServicesServicer:
     """
 
     def Create(self, request, context):
-        """Caller role of these three: owner.
+        """Caller role of these four: owner.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -97,6 +107,12 @@ class ServicesServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Scale(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadLog(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -130,8 +146,15 @@ class ServicesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AppendLog(self, request, context):
+        """An agent with a lease adds to the encrypted output of its command.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Leave(self, request, context):
-        """Frees that place.
+        """Frees the agent's place.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -155,6 +178,11 @@ def add_ServicesServicer_to_server(servicer, server):
                     request_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.ScaleServiceRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_services__pb2.StoredService.SerializeToString,
             ),
+            'ReadLog': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadLog,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.ReadServiceLogRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_services__pb2.ReadServiceLogResponse.SerializeToString,
+            ),
             'Fetch': grpc.unary_unary_rpc_method_handler(
                     servicer.Fetch,
                     request_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.FetchServiceRequest.FromString,
@@ -174,6 +202,11 @@ def add_ServicesServicer_to_server(servicer, server):
                     servicer.Stay,
                     request_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.StayRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_services__pb2.StayResponse.SerializeToString,
+            ),
+            'AppendLog': grpc.unary_unary_rpc_method_handler(
+                    servicer.AppendLog,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.AppendServiceLogRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_services__pb2.AppendServiceLogResponse.SerializeToString,
             ),
             'Leave': grpc.unary_unary_rpc_method_handler(
                     servicer.Leave,
@@ -263,6 +296,33 @@ class Services:
             '/keyquorum.v1.Services/Scale',
             keyquorum__protos_dot_v1_dot_services__pb2.ScaleServiceRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_services__pb2.StoredService.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadLog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Services/ReadLog',
+            keyquorum__protos_dot_v1_dot_services__pb2.ReadServiceLogRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_services__pb2.ReadServiceLogResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -371,6 +431,33 @@ class Services:
             '/keyquorum.v1.Services/Stay',
             keyquorum__protos_dot_v1_dot_services__pb2.StayRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_services__pb2.StayResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AppendLog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Services/AppendLog',
+            keyquorum__protos_dot_v1_dot_services__pb2.AppendServiceLogRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_services__pb2.AppendServiceLogResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -36,9 +36,10 @@ class ServicesStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ServicesAsyncStub: ...
     Create: _grpc.UnaryUnaryMultiCallable[_services_pb2.CreateServiceRequest, _services_pb2.StoredService]
-    """Caller role of these three: owner."""
+    """Caller role of these four: owner."""
     List: _grpc.UnaryUnaryMultiCallable[_services_pb2.ListServicesRequest, _services_pb2.ListServicesResponse]
     Scale: _grpc.UnaryUnaryMultiCallable[_services_pb2.ScaleServiceRequest, _services_pb2.StoredService]
+    ReadLog: _grpc.UnaryUnaryMultiCallable[_services_pb2.ReadServiceLogRequest, _services_pb2.ReadServiceLogResponse]
     Fetch: _grpc.UnaryUnaryMultiCallable[_services_pb2.FetchServiceRequest, _services_pb2.FetchServiceResponse]
     """Caller role of the others: worker."""
     GetData: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.GetJobDataRequest, _sealing_pb2.GetJobDataResponse]
@@ -47,8 +48,10 @@ class ServicesStub:
     """As Workers.Release. It also takes or keeps a place among the service's replicas."""
     Stay: _grpc.UnaryUnaryMultiCallable[_services_pb2.StayRequest, _services_pb2.StayResponse]
     """An agent with a lease says that it still runs. The place of a silent agent goes to the next one that asks."""
+    AppendLog: _grpc.UnaryUnaryMultiCallable[_services_pb2.AppendServiceLogRequest, _services_pb2.AppendServiceLogResponse]
+    """An agent with a lease adds to the encrypted output of its command."""
     Leave: _grpc.UnaryUnaryMultiCallable[_services_pb2.LeaveServiceRequest, _services_pb2.LeaveServiceResponse]
-    """Frees that place."""
+    """Frees the agent's place."""
 
 @_typing.type_check_only
 class ServicesAsyncStub(ServicesStub):
@@ -56,9 +59,10 @@ class ServicesAsyncStub(ServicesStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Create: _aio.UnaryUnaryMultiCallable[_services_pb2.CreateServiceRequest, _services_pb2.StoredService]  # type: ignore[assignment]
-    """Caller role of these three: owner."""
+    """Caller role of these four: owner."""
     List: _aio.UnaryUnaryMultiCallable[_services_pb2.ListServicesRequest, _services_pb2.ListServicesResponse]  # type: ignore[assignment]
     Scale: _aio.UnaryUnaryMultiCallable[_services_pb2.ScaleServiceRequest, _services_pb2.StoredService]  # type: ignore[assignment]
+    ReadLog: _aio.UnaryUnaryMultiCallable[_services_pb2.ReadServiceLogRequest, _services_pb2.ReadServiceLogResponse]  # type: ignore[assignment]
     Fetch: _aio.UnaryUnaryMultiCallable[_services_pb2.FetchServiceRequest, _services_pb2.FetchServiceResponse]  # type: ignore[assignment]
     """Caller role of the others: worker."""
     GetData: _aio.UnaryUnaryMultiCallable[_sealing_pb2.GetJobDataRequest, _sealing_pb2.GetJobDataResponse]  # type: ignore[assignment]
@@ -67,8 +71,10 @@ class ServicesAsyncStub(ServicesStub):
     """As Workers.Release. It also takes or keeps a place among the service's replicas."""
     Stay: _aio.UnaryUnaryMultiCallable[_services_pb2.StayRequest, _services_pb2.StayResponse]  # type: ignore[assignment]
     """An agent with a lease says that it still runs. The place of a silent agent goes to the next one that asks."""
+    AppendLog: _aio.UnaryUnaryMultiCallable[_services_pb2.AppendServiceLogRequest, _services_pb2.AppendServiceLogResponse]  # type: ignore[assignment]
+    """An agent with a lease adds to the encrypted output of its command."""
     Leave: _aio.UnaryUnaryMultiCallable[_services_pb2.LeaveServiceRequest, _services_pb2.LeaveServiceResponse]  # type: ignore[assignment]
-    """Frees that place."""
+    """Frees the agent's place."""
 
 class ServicesServicer(metaclass=_abc_1.ABCMeta):
     """A coordinator's calls for long-running services (docs/spec/service.md). All are idempotent."""
@@ -79,7 +85,7 @@ class ServicesServicer(metaclass=_abc_1.ABCMeta):
         request: _services_pb2.CreateServiceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_services_pb2.StoredService, _abc.Awaitable[_services_pb2.StoredService]]:
-        """Caller role of these three: owner."""
+        """Caller role of these four: owner."""
 
     @_abc_1.abstractmethod
     def List(
@@ -94,6 +100,13 @@ class ServicesServicer(metaclass=_abc_1.ABCMeta):
         request: _services_pb2.ScaleServiceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_services_pb2.StoredService, _abc.Awaitable[_services_pb2.StoredService]]: ...
+
+    @_abc_1.abstractmethod
+    def ReadLog(
+        self,
+        request: _services_pb2.ReadServiceLogRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_services_pb2.ReadServiceLogResponse, _abc.Awaitable[_services_pb2.ReadServiceLogResponse]]: ...
 
     @_abc_1.abstractmethod
     def Fetch(
@@ -128,11 +141,19 @@ class ServicesServicer(metaclass=_abc_1.ABCMeta):
         """An agent with a lease says that it still runs. The place of a silent agent goes to the next one that asks."""
 
     @_abc_1.abstractmethod
+    def AppendLog(
+        self,
+        request: _services_pb2.AppendServiceLogRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_services_pb2.AppendServiceLogResponse, _abc.Awaitable[_services_pb2.AppendServiceLogResponse]]:
+        """An agent with a lease adds to the encrypted output of its command."""
+
+    @_abc_1.abstractmethod
     def Leave(
         self,
         request: _services_pb2.LeaveServiceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_services_pb2.LeaveServiceResponse, _abc.Awaitable[_services_pb2.LeaveServiceResponse]]:
-        """Frees that place."""
+        """Frees the agent's place."""
 
 def add_ServicesServicer_to_server(servicer: ServicesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

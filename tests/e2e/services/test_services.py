@@ -3,6 +3,7 @@
 import json
 import os
 import platform
+import re
 import shutil
 import signal
 import ssl
@@ -26,7 +27,7 @@ from keyquorum_local.layout import program as script
 from tests.support import forked
 from tests.support.agents import Agent, describe, processes_with, push
 from tests.support.cluster import eventually, files_in
-from tests.support.software import wheel, write
+from tests.support.software import pyproject, wheel, write
 
 pytestmark = pytest.mark.slow
 
@@ -227,7 +228,12 @@ def test_a_failed_update_says_why_and_leaves_the_service_running(running, client
         agent.line("serving token of steady")
         own = ["--profile", running.layout.profile, "--passphrase-file", running.layout.owner_passphrase]
         assert run([*map(str, ["service", "update", version("import no_such_module"), *own])]) == 1
-        assert "its command ended with status 1" in " ".join(capsys.readouterr().err.split())
+        said = " ".join(capsys.readouterr().err.split())
+        assert said.startswith("failed: JOB_FAILED")
+        assert "its command ended with status 1" in said
+        log = b"".join(client.service_logs(re.search(r"service logs (\w+)", said)[1]))
+        assert b"No module named 'no_such_module'" in log
+        assert b"serving" not in log
         eventually(lambda: agent.output.count("serving token of steady") == 2, "the earlier version runs again")
 
         # This one fails before its start, so the earlier command is not even interrupted.
@@ -280,6 +286,30 @@ def test_an_update_that_no_agent_can_try_replaces_nothing_unless_it_revokes_at_o
     client.service_revoke("pinned")
 
 
+@confined
+def test_a_service_keeps_its_version_until_an_update_shows_the_newest_at_the_same_path(running, client, tmp_path):
+    def push_weights(content):
+        folder = write(tmp_path / "weights", {"model": content})
+        client.data_push(folder, name="tuned", key=KEY, classification="research", new_version=True)
+
+    def service(reference):
+        program = "import os, time; print(open(os.environ['KEYQUORUM_DATA'] + '/tuned/model').read()); time.sleep(600)"
+        settings = f'entrypoint = "python -u main.py"\nlogs = true\ndata = ["{reference}"]'
+        return describe(tmp_path / "tuned", "tuned", settings, files={"main.py": program})
+
+    push_weights("first weights")
+    client.service_create(service("tuned@1"), key=KEY, until="1h")
+    push_weights("second weights")
+    with Agent(running.layout, "exec", "alice/tuned") as agent:
+        agent.line("first weights")
+        with pytest.raises(KeyquorumError, match="needed by service alice/tuned"):
+            client.data_remove("tuned@1")
+        client.service_update(service("tuned"), min_ready=0)
+        agent.line("second weights")
+        client.data_remove("tuned@1")
+    client.service_revoke("tuned")
+
+
 def test_agent_and_list_name_a_data_set_that_was_removed_by_force(running, client, tmp_path):
     push(replace(running, key=KEY), client, write(tmp_path / "gone", {"table": "1"}), "gone")
     made = create(client, tmp_path, "bereft", 'shared = true\ndata = ["gone"]\nlease_seconds = 12')
@@ -323,6 +353,34 @@ def test_the_host_cannot_choose_the_program_or_read_its_output(running, client, 
     with Agent(running.layout, "exec", made, FROM_HOST="1") as agent:
         agent.ends(7)
         assert "token of" not in agent.output
+
+
+@confined
+def test_only_the_owner_reads_why_a_uv_project_has_crashed(running, client, tmp_path, capsys):
+    program = """import ctypes, os, time
+def main():
+    print("loading the weights", open(os.environ["KEYQUORUM_SECRETS"] + "/TOKEN").read())
+    try:
+        time.sleep(600)
+    except KeyboardInterrupt:
+        ctypes.string_at(0)
+"""
+    files = {"pyproject.toml": pyproject("desk", 'scripts.serve = "desk:main"'), "src/desk/__init__.py": program}
+    create(client, tmp_path, "crashing", f'entrypoint = "serve {tmp_path}"', files=files)
+    with Agent(running.layout, "exec", "alice/crashing") as agent:
+        agent.line("service started")
+        followed = client.service_logs("crashing", follow=True)
+        assert next(followed).endswith(b"]\nloading the weights token of crashing\n")
+        (command,) = processes_with(str(tmp_path))
+        os.kill(command, signal.SIGINT)
+        agent.ends(128 + signal.SIGSEGV)
+        assert "loading the weights" not in agent.output
+    client.service_revoke("crashing")
+    assert b'/src/desk/__init__.py", line 7 in main' in b"".join(followed)
+    own = ["--profile", running.layout.profile, "--passphrase-file", running.layout.owner_passphrase]
+    assert run([*map(str, ["service", "logs", "crashing", *own])]) == 0
+    assert re.search(r"(?s)output of gpu.*the weights.*Segmentation fault.*status 139", capsys.readouterr().out)
+    assert not [path for path, data in files_in(running.layout.root.parent) if b"token of crashing" in data]
 
 
 @confined
@@ -422,7 +480,7 @@ def test_a_service_gets_its_requirements_and_the_agent_tells_how_it_ended(runnin
     made = create(client, tmp_path, "with-packages", 'entrypoint = "python main.py"', files=files)
     assert len(client.data_sets()) - before == bool(size)
     with Agent(running.layout, "exec", made) as agent:
-        agent.ends(7, "logs = true")
+        agent.ends(7, "keyquorum service logs")
         assert json.loads(agent.line("command ended"))["status"] == 7
         assert "private" not in agent.output
 

@@ -22,7 +22,7 @@ from tests.support.cluster import eventually
 from tests.support.fakes.fake_issuer import SUBJECT, Issuer
 from tests.support.life.census import has_written_all_records
 from tests.support.life.site import DAY, REVOKED_WORKER
-from tests.support.software import write
+from tests.support.software import wheel, write
 
 KEY = "demo"
 RESEARCH = {"classification": "research"}
@@ -139,6 +139,43 @@ class DataSet(Thing):
 
     def use(self, _):
         expect(pulled(self.site, self.alice, "cohort"), COHORT)
+
+
+class VersionsOfADataSet(Thing):
+    """Bob has a grant for the first of two versions. The third was removed."""
+
+    def make(self):
+        self._push("first")
+        self.renew(None)
+        self._push("second")
+        self.alice.data_remove(self._push("third").reference)
+
+    def use(self, _):
+        expect(pulled(self.site, self.alice, "weights"), "second")
+        expect(pulled(self.site, self.bob, "alice/weights@1"), "first")
+        expect(self._push("second").version, 2)
+        newest = self._push("fourth")
+        assert newest.version > 3, newest
+        self.alice.data_remove(newest.reference)
+
+    def renew(self, _):
+        self.alice.grant_create("weights@1", to="bob", until=TERM, decrypt=True)
+
+    def _push(self, content):
+        file = write(self.site.scratch, {"weights": content}) / "weights"
+        return self.alice.data_push(file, name="weights", key=KEY, new_version=True, **RESEARCH)
+
+
+class PreparedDataSet(Thing):
+    def make(self):
+        pipeline = 'name = "ages"\ncolumns = { patient = { do = "drop" }, age = { do = "keep" } }\n'
+        write(self.home, {"ages.toml": pipeline, "patients.csv": COHORT})
+        self.site.run("alice", "keyquorum prepare run ages.toml patients.csv ages.csv")
+        self.site.run("alice", f"keyquorum data push ages.csv --name ages --key {KEY} --classification research")
+
+    def use(self, _):
+        assert self.alice.data_set("ages").prepared
+        expect(pulled(self.site, self.alice, "ages"), (self.home / "ages.csv").read_text())
 
 
 class RemovedDataSet(Thing):
@@ -271,6 +308,25 @@ class StoredResult(Thing):
         with keyquorum.connect(spare / "profile.toml", passphrase=PASSPHRASE) as alice, alice.result(job) as result:
             expect(result.files["out"], b"weights")
             expect(b"".join(alice.logs(job)), b"a log\n")
+
+
+class JobOutputs(Thing):
+    """One output has become a data set, and its job is deleted. The other still waits for its owner's signature."""
+
+    def make(self):
+        named, waiting = (
+            submit(self.site, "alice", name, f"open('table', 'w').write({COHORT!r})", outputs={name: "table"})
+            for name in ("made-abroad", "not-named-yet")
+        )
+        expect(self.alice.wait(named, timeout=90), "completed")
+        self.alice.delete(named)
+        eventually(lambda: self.alice.job(waiting).final, "the job ends", 90)
+        return waiting
+
+    def use(self, waiting):
+        self.alice.result(waiting).close()
+        for name in ("made-abroad", "not-named-yet"):
+            expect(pulled(self.site, self.alice, name), COHORT)
 
 
 class RecoveryCopy(Thing):
@@ -443,6 +499,48 @@ time.sleep(60)
 """
         folder = write(self.home / name, {"service.toml": settings, "token": "a token", "main.py": code})
         self.alice.service_create(folder, key="served", until=TERM)
+
+
+class LogOfCrashedService(Thing):
+    def make(self):
+        settings = """
+            name = "crashed"
+            entrypoint = "python -c 'import no_such_model'"
+            classification = "research"
+            regions = ["eu"]
+            [[machines]]
+            sev-snp.image = "development platform"
+        """
+        made = self.alice.service_create(write(self.home / "crashed", {"service.toml": settings}), key=KEY, until=TERM)
+        agent = self.site.start(WORKER, "keyquorum-worker agent exec --dir DIR --service alice/crashed")
+        expect(agent.process.wait(90), 1)
+        self.alice.service_revoke(made.id)
+        return made.id
+
+    def use(self, service):
+        assert b"No module named 'no_such_model'" in b"".join(self.alice.service_logs(service))
+
+
+class StoredSoftware(Thing):
+    """A service keeps a wheel's blocks. Another machine's job finds them, and uploads nothing."""
+
+    def make(self):
+        folder = job_folder(self.site, "alice", "packaged", "import ballast\n(OUT / 'out').write_text(ballast.TEXT)")
+        wheel(folder / "wheels", "ballast", {"ballast.py": "TEXT = 'installed'", "ballast.bin": bytes(1 << 20)})
+        settings = 'name = "packaged"\nentrypoint = "true"\nclassification = "research"\nregions = ["eu"]\n'
+        write(folder, {"service.toml": f'{settings}[[machines]]\nsev-snp.image = "development platform"'})
+        return self.renew(None)
+
+    def renew(self, _):
+        self.alice.service_create(self.home / "packaged", key=KEY, until=TERM)
+        return "packaged"
+
+    def use(self, name):
+        shutil.rmtree(self.alice.profile.state_dir / "software")
+        reports = []
+        job = self.alice.submit(self.home / name, key=KEY, progress=reports.append)
+        assert "software: stored already" in [report.detail for report in reports]
+        expect(output(self.site, "alice", job), "installed")
 
 
 class TeamMember(Thing):
@@ -626,7 +724,7 @@ class QueuedJob(Thing):
 
 
 THINGS = {each.__name__: each for each in Thing.__subclasses__()}
-_SINCE_RELEASE_6 = {"RecoveryCopy", "CheckpointOfAFailedJob"}
+_SINCE_RELEASE_6 = {"VersionsOfADataSet", "PreparedDataSet", "StoredSoftware", "RecoveryCopy", "CheckpointOfAFailedJob"}
 
 
 def fill(site):

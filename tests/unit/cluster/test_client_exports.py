@@ -127,7 +127,8 @@ METHODS = [
     "grant_request", "grant_withdraw", "grant_reviews", "grant_review", "grant_approve", "grant_refuse", "grant_show",
     "grant_uses",
     "key_export", "grant_create", "grant_digest", "grant_revoke", "grants", "submit_packed", "fetch_packed",
-    "service_create", "service_revoke", "service_scale", "service_update", "services", "fetch_checkpoint",
+    "service_create", "service_logs", "service_revoke", "service_scale", "service_update", "services",
+    "fetch_checkpoint",
 ]  # fmt: skip
 
 

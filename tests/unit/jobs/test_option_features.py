@@ -24,3 +24,11 @@ def test_an_option_on_which_workers_act_is_a_feature():
     options = JobOptions(secrets=("TOKEN",))
     assert lack(options, ALWAYS).text == "it does not support secrets"
     assert lack(options, RELEASE_2) is None
+
+
+def test_a_job_for_another_python_or_processor_names_the_setting():
+    worker = frozenset({"packages", "python-3.13", "x86_64"})
+    text = lack(JobOptions(packages="python-3.15", architecture="x86_64"), worker).text
+    assert 'set python = "3.13" in job.toml; call a function or an executor from Python 3.13' in text
+    text = lack(JobOptions(packages="python-3.13", architecture="aarch64"), worker).text
+    assert text.endswith('(set architecture = "x86_64" in job.toml)')

@@ -161,6 +161,7 @@ def test_job_has_no_environment_descriptors_or_privileges_but_its_own(
         *("PATH", "HOME", "TMPDIR", "LANG", "PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE", "KEYQUORUM_OUTPUT"),
         *("KEYQUORUM_CHECKPOINT", "UCX_TLS", "MPIR_CVAR_CH4_CMA_ENABLE", "RAY_DEFAULT_OBJECT_STORE_MAX_MEMORY_BYTES"),
         *("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS", "CUDA_VISIBLE_DEVICES"),
+        "PYTHONFAULTHANDLER",
     }
     assert seen["descriptors"] == [0, 1, 2]
     assert seen["stdin"] == ""

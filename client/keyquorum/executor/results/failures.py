@@ -6,6 +6,7 @@ import signal
 from contextlib import suppress
 from typing import Final
 
+from keyquorum.jobs.outcomes.diagnosis import crash_in
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum_core.errors import Reason, StateError, printable
 
@@ -23,7 +24,8 @@ def cause_of(result: Result) -> str:
     code = statement.exit_code
     with suppress(ValueError):
         killer = signal.Signals(-code if code < 0 else code - _SHELL_SIGNALS)
-        return f"its process was killed by the signal {killer.name}"
+        crash = crash_in(result.log)
+        return f"its process was killed by the signal {killer.name}" + (f". {crash}" if crash else "")
     return f"its process exited with code {code}"
 
 

@@ -13,11 +13,12 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path, PurePosixPath
 from types import TracebackType
-from typing import BinaryIO, Self
+from typing import TYPE_CHECKING, BinaryIO, Self
 
 from keyquorum.cluster.files.placing import place
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.jobs.folders.selection.select import first_names
+from keyquorum.jobs.outcomes.diagnosis import EGRESS_ADVICE, crash_in, last_text, shows_blocked_connection
 from keyquorum.jobs.outcomes.piping import at_once, piped
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome
 from keyquorum_core.derivation import DerivedKey
@@ -26,6 +27,9 @@ from keyquorum_core.errors import MalformedError, Reason, StateError, Unavailabl
 from keyquorum_core.job.artifact import DecryptingReader, binding, plaintext_size
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_core.job.manifest import SMALL_BYTES, ArtifactDigest, Manifest, ResultStatement
+
+if TYPE_CHECKING:
+    from keyquorum.data.store import DataSet
 
 MAX_LOG = 64 << 20
 _COPY_BYTES = 1 << 20
@@ -135,6 +139,8 @@ class Result:
         """The files that the job wrote: a mapping from name to bytes."""
         self.log = log
         """The job's standard output and standard error, as the worker captured them."""
+        self.outputs: Mapping[str, DataSet] = {}
+        """The data sets that the job made, by name. Pass one's ``reference`` to the next job."""
         self.key_from_cache = from_cache
         """Whether the job's key came from the owner's cache, so that no custodian was asked for it."""
 
@@ -286,9 +292,16 @@ class JobFailedError(StateError):
         expected, actual = "exit code 0", f"exit code {statement.exit_code}"
         if statement.exit_code == 0:  # for example, only the output was too large
             expected, actual = "outcome completed", f"outcome {statement.outcome}"
-        how = "failed" if statement.outcome == "failed" else f"ended as {statement.outcome}"
-        message = f"job {result.job_id} {how}" + (f": {statement.reason}" if statement.reason else "")
-        if left_out and statement.outcome == "failed":
+        # A job that cannot start has the outcome "refused" also if the cause is its own, such as a missing program.
+        reason = statement.reason.removeprefix(f"{Reason.JOB_FAILED}: ")
+        has_failed = statement.outcome == "failed" or (statement.outcome == "refused" and reason != statement.reason)
+        how = "failed" if has_failed else f"ended as {statement.outcome}"
+        message = f"job {result.job_id} {how}" + (f": {reason}" if reason else "")
+        if has_failed and (crash := crash_in(result.log)):
+            message += f". {crash}"
+        if shows_blocked_connection(last_text(result.log, 8192)):
+            message += f". {EGRESS_ADVICE.removesuffix('.')}"
+        if left_out and has_failed:
             message += f". Left out of its folder: {first_names(_mentioned_first(left_out, result.log))}"
         super().__init__(
             Reason.JOB_FAILED,

@@ -150,7 +150,10 @@ def code_lines(job: manifests.Manifest) -> tuple[str, ...]:
     lines.append(f"  command: {shlex.join(job.entrypoint)!r}")
     if job.options.private:
         lines.append("  WARNING: the manifest is private. You cannot see which command, variables and files it has.")
-    lines.append(f"  resources: {write_members(job.resources)!r}")
+    if job.options.service is None:
+        lines.append(f"  resources: {write_members(job.resources)!r}")
+    else:  # an agent enforces no limits
+        lines.append(f"  resources: the whole machine, {'with' if job.resources.gpus else 'without'} its GPUs")
     lines.append(f"  purposes: {', '.join(job.purposes) or 'none'}")
     lines.append(f"  regions: {', '.join(job.regions)}; evidence: {', '.join(job.evidence_types)}")
     lines += [f"  decrypts data set {digest} at {path}" for path, digest in job.options.data.items()]

@@ -6,11 +6,15 @@ This only saves time: custodians decide from the worker's evidence. An unknown p
 from __future__ import annotations
 
 from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from keyquorum_core.job.attachments import ARCHITECTURES
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.shared_fields import SOURCE_FEATURE
 
+_PYTHON = "python-"
 _START_MARGIN = 30
 """The seconds by which the clock of a worker or a custodian may be behind. It would refuse a job before its start."""
 
@@ -119,10 +123,30 @@ def why_not(needs: JobRequirements, machine: WorkerMachine) -> Lack | None:
         lacks[Wait.RESOURCES] = ". It ".join(short)
     if machine.evidence_types is not None and (missing := needs.evidence_types - machine.evidence_types):
         lacks[Wait.EVIDENCE] = f"has no evidence of type {' and '.join(sorted(missing))}"
-    if missing := needs.features - machine.features:
+    missing = needs.features - machine.features
+    if sources := sorted(name.removeprefix(SOURCE_FEATURE) for name in missing if name.startswith(SOURCE_FEATURE)):
+        lacks[Wait.FEATURE] = (
+            f"may not download from {' and '.join(sources)} (its admin can add that to `public_sources` in "
+            "worker.toml; without `public_sources` in job.toml, the software is uploaded)"
+        )
+    elif missing:
         lacks[Wait.FEATURE] = f"does not support {' and '.join(sorted(missing))}"
-        lacks[Wait.FEATURE] += _failed_checks(machine, sorted(missing))
+        lacks[Wait.FEATURE] += _failed_checks(machine, sorted(missing)) + _settings_to_change(machine, missing)
     return Lack(next(iter(lacks)), "it " + ". It ".join(lacks.values())) if lacks else None
+
+
+def _settings_to_change(machine: WorkerMachine, missing: AbstractSet[str]) -> str:
+    """The job's settings that choose its packages for this machine."""
+    offered = sorted(machine.features)
+    pythons = [name.removeprefix(_PYTHON) for name in offered if name.startswith(_PYTHON)]
+    processors = [name for name in offered if name in ARCHITECTURES.values()]
+    lines, remark = [], ""
+    if pythons and any(name.startswith(_PYTHON) for name in missing):
+        lines.append(f'python = "{pythons[0]}"')
+        remark = f"; call a function or an executor from Python {pythons[0]}"
+    if processors and not missing.isdisjoint(ARCHITECTURES.values()):
+        lines.append(f'architecture = "{processors[0]}"')
+    return f" (set {' and '.join(lines)} in job.toml{remark})" if lines else ""
 
 
 def _failed_checks(machine: WorkerMachine, names: list[str]) -> str:

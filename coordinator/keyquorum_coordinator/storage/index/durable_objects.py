@@ -28,7 +28,7 @@ from sqlalchemy.orm import Mapped, Session
 from keyquorum_coordinator.data.sealing_tables import GrantRow
 from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
-from keyquorum_coordinator.services.tables import ServiceHeaderRow, ServiceRow
+from keyquorum_coordinator.services.tables import ServiceHeaderRow, ServiceLogRow, ServiceRow
 from keyquorum_coordinator.sharing.review_tables import GrantRequestRow, HeldRow, MailboxRow
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import (
@@ -85,7 +85,7 @@ POLICY: Final = DurableKind("policy", "kind", (BulletinRow,))
 EPOCH: Final = DurableKind("epoch", "ceremony_id", (KeyRow,))
 DATA_SET: Final = DurableKind("data-set", "digest", (DataSetRow, ServiceHeaderRow))
 GRANT: Final = DurableKind("grant", "grant_id", (GrantRow,))
-SERVICE: Final = DurableKind("service", "service_id", (ServiceRow,))
+SERVICE: Final = DurableKind("service", "service_id", (ServiceRow, ServiceLogRow))
 JOB: Final = DurableKind(
     "job",
     "job_id",

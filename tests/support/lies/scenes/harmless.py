@@ -148,6 +148,8 @@ HARMLESS = [
     Harmless(
         prepare=served_with_a_port,
         ways={
+            "service_logs": lambda me: list(me.client.service_logs(me.name)),
+            **_commands("service logs {name}"),
             "service_export": lambda me: me.client.service_export(me.name),
             **_commands("service export {name} --out {out}"),
         },

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -142,6 +143,30 @@ def list_services(
         seen.add(each.name)
     if not found:
         output.line("no services")
+
+
+def logs(
+    service: Service,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Keep printing new output.")] = False,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Print the decrypted end of a service's output, also after a crash.
+
+    A name means the newest active version. For an update that has failed, give its id. Control characters are replaced
+    with U+FFFD.
+    """
+    from keyquorum.cli.commands.jobs.job import print_log
+
+    with output.client_of(profile, passphrase_file) as client:
+        parts = client.service_logs(_named(client, service), follow=follow)
+        if as_json:
+            output.emit({"service": service, "log": b"".join(parts).decode("utf-8", "replace")})
+        elif (first := next(parts, None)) is None:
+            output.note("No agent has sent output of this version. `keyquorum service list` shows its agents.")
+        else:
+            print_log(chain([first], parts))
 
 
 def scale(

@@ -25,7 +25,8 @@ _LEFT_OUT = re.compile(r" \(from versions: .*?\)|(?<=://)\S*@|(?<=be cast to int
 def find_uv(why: str) -> str:
     found = shutil.which("uv", path=str(Path(sys.executable).parent)) or shutil.which("uv")
     if found is None:
-        raise UnavailableError(Reason.NOT_FOUND, f"uv is needed for {why}", next_step="Run `pip install uv`.")
+        step = "Run `pip install uv`. To use only the worker's packages, set packages = false."
+        raise UnavailableError(Reason.NOT_FOUND, f"uv is needed for {why}", next_step=step)
     return found
 
 
