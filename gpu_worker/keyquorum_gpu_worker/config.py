@@ -32,6 +32,7 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
+from keyquorum_core.job.setting_kinds import PUBLIC_SOURCES
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster, parse_operators, peek_roster
 from keyquorum_gpu_worker.evidence import Collection, EvidenceSource
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
@@ -84,7 +85,7 @@ class WorkerConfig:
     sources: tuple[Callable[[], EvidenceSource], ...]
     """Functions that each create one source of evidence. They raise its error if it cannot work on this machine."""
     cache: Annotated[Path, path()] = Path("cache")
-    """A folder for the ciphertext of data sets, for this worker alone; it need not be trusted."""
+    """A folder for the ciphertext of data sets and software, for this worker alone; it need not be trusted."""
     cache_mib: Annotated[int, INTEGER] = 10240
     """The limit of that folder; 1 GiB of the disk stays free."""
     region: Annotated[str, text(32)] = ""
@@ -93,6 +94,10 @@ class WorkerConfig:
     egress_networks: Annotated[tuple[IPv4Network | IPv6Network, ...], TEXTS.read_by(_networks)] = ()
     """Private addresses that jobs' destinations may have, such as ``10.1.0.0/16``; never those of a cloud's own
     services."""
+    public_sources: Annotated[tuple[str, ...], PUBLIC_SOURCES] = ()
+    """The package indexes and image registries from which jobs and services may get [public
+    software](../guides/owner/software.md#use-public-sources), such as ``https://pypi.org/simple`` and
+    ``https://docker.io``."""
     nodes: Annotated[NetworkSettings, section(NetworkSettings)] = field(default_factory=NetworkSettings)
     other_coordinators: Annotated[tuple[tuple[str, str], ...], OTHER_COORDINATORS] = ()
     """``NAME=HOST:PORT`` of coordinators with another address. Calls [go

@@ -92,7 +92,13 @@ class Worker:
         self._warnings = DailyWarnings(self._log.warning)
         self.share = whole_machine()
         self._machine = describe(self.share, config.region, self._sources.types, ALWAYS)
-        self._provider = Provider(self._scratch, str(config.tls_key), config.egress_networks, network=config.nodes)
+        self._provider = Provider(
+            self._scratch,
+            str(config.tls_key),
+            config.egress_networks,
+            network=config.nodes,
+            sources=config.public_sources,
+        )
         self._link: CoordinatorLink | None = None
         self._job_id = self._seat = ""
         self._gathers = False  # it was started for a job on several machines, and waits for an absent coordinator

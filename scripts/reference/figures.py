@@ -162,6 +162,8 @@ def _jobs() -> str:
         _row("overhead for a one-minute job", 100 * _get("job/overhead/measured"), "%", Target(2)),
         _row("start with cached packages", _get("job-start/packages/start_s"), "s", Target(1.5)),
         _row("start in a cached image", _get("job-start/image/start_s"), "s", Target(1.5)),
+        _row("upload after a wheel of 100 kB has changed", _get("software/one_changed/bytes") / 1e6, "MB"),
+        _row("first upload with a public index", _get("software/public/bytes") / 1e6, "MB", Target(10)),
         _row("time added by 50,000 files", _get("job-start/files/added_s"), "s"),
         _row(
             "the same, relative to `tar` and age",

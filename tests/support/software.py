@@ -100,6 +100,13 @@ def oci_layout(layers: Sequence[bytes], architectures: Sequence[str]) -> dict[st
     return files
 
 
+def registry_manifest(stored: Sequence[bytes], config: bytes) -> bytes:
+    """The manifest of an image whose layers a registry stores in this form."""
+    kind = "application/vnd.oci.image.layer.v1.tar+gzip"
+    layers = [{"mediaType": kind, "digest": digest(layer), "size": len(layer)} for layer in stored]
+    return json.dumps({"config": {"digest": digest(config)}, "layers": layers}).encode()
+
+
 def write(folder: Path, files: Mapping[str, str | bytes]) -> Path:
     for name, content in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)

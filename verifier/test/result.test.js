@@ -18,6 +18,8 @@ function parse(v, bytes) {
 
 run(load("manifest-blake3"), { parse });
 run(load("manifest-options"), { parse });
+run(load("manifest-outputs"), { parse });
+run(load("manifest-software"), { parse });
 run(load("manifest-private"), { parse }, (v) => v.operation === "reveal" && "the verifier decrypts nothing");
 
 run(

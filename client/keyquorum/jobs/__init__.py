@@ -10,9 +10,13 @@
 - ``watching``: follows a job's events
 - ``wait_reasons``: logs what a job or a submit waits for
 - ``cancelling``: makes custodians refuse a cancelled job
+- ``guards``: the jobs that must not outlive their caller
 - ``checkpoints``: fetches the checkpoint of a job that did not complete, and gives it to a new job
+- ``outputs``: asks for a job's outputs as data sets, and signs their headers
 - ``queue``: priorities, and the list of jobs
-- ``separate_inputs``: large inputs and software, which the next job can use again
+- ``separate_inputs``: large inputs, which the next job can use again
+- ``software``: wheels and image layers, which are uploaded once or come from public sources
+- ``software_secret``: the secret from which their keys follow
 - ``upload_turns``: lets one of several tasks upload such a part
 - ``arrays``: many jobs from one folder
 - ``transfer``: uploads and downloads that resume

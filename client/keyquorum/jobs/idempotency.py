@@ -67,7 +67,7 @@ def content_of(files: bytes, settings: JobSettings, key_id: str, data: Mapping[s
 
     ``data`` has the digest of the data set at each path, because a name can later mean other data. ``resume``
     is the job whose checkpoint the caller has asked for."""
-    options = replace(settings.options, folder_of="", apart={}, executables="", pins={})
+    options = replace(settings.options, folder_of="", apart={}, blocks="", sources=(), executables="", pins={})
     asked: Mapping[str, object] = {
         "key": key_id,
         "entrypoint": settings.entrypoint,
@@ -81,6 +81,7 @@ def content_of(files: bytes, settings: JobSettings, key_id: str, data: Mapping[s
         "allow_review": settings.allow_review,
         "private": settings.private,
         "options": write_given(options),
+        **({"outputs": dict(settings.outputs)} if settings.outputs else {}),
         **({"resume": resume} if resume else {}),
     }
     return H("keyquorum/v1/idempotency-content", files, _encoded(asked))

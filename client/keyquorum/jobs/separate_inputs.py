@@ -1,4 +1,4 @@
-"""Stores a job's large inputs and its software apart from its bundle, so that the next job can use them again.
+"""Stores a job's large inputs apart from its bundle, so that the next job can use them again.
 
 Each part has a random key, which travels in the bundle of every job that uses it (docs/spec/bundle.md). This machine
 keeps a note of each part that it has uploaded, encrypted under the owner's identity. The manifest names the digest of
@@ -37,7 +37,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import JOB_ID
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.artifact import KEY_BYTES, ciphertext_size
-from keyquorum_core.job.attachments import APART, FOLDER, SOFTWARE, StoredPart, write_parts
+from keyquorum_core.job.attachments import APART, FOLDER, StoredPart, write_parts
 from keyquorum_core.job.bundle import bundle_size
 from keyquorum_core.job.manifest import Manifest, Subject
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -81,18 +81,17 @@ class Apart:
         progress: ProgressCallback,
         *,
         provenance: bool,
+        known: Mapping[str, str],
     ) -> tuple[tuple[Subject, ...], JobSettings]:
-        """The manifest's subjects, and the settings with the option ``apart``."""
-        # Grants, their pins and provenance statements name files by SHA-256, and so do the indexes of packages.
+        """The manifest's subjects, and the settings with the option ``apart``. ``known`` has digests of other files."""
+        # Grants and provenance statements name files by SHA-256.
         if not (settings.options.data or provenance):
-            kinds = ("inputs",) if settings.options.packages else self._files
-            large = (file for kind in kinds for file in self._files.get(kind, ()) if file.size >= LARGE_BYTES)
-            self._blake3 = {file.name for file in large}
+            self._blake3 = {file.name for files in self._files.values() for file in files}
         # A worker that one job allows gets the part's key. So all jobs that share it must allow the same workers.
         scope = [owner.owner_identity.fingerprint, record.key_id, record.epoch, settings.classification]
         scope += [settings.export_control, settings.options.worker_images]
         scope += map(sorted, (settings.regions, settings.evidence_types, settings.purposes))
-        subjects = await asyncio.to_thread(self._read, owner, json.dumps(scope), progress)
+        subjects = await asyncio.to_thread(self._read, owner, json.dumps(scope), dict(known), progress)
         for kind in sorted(self._notes):  # all tasks take their turns in one order
             await self._find_or_take_turn(connection, kind, progress)
         if not self._notes:
@@ -180,9 +179,10 @@ class Apart:
             return False
         return state.complete and state.size == self._size(kind)
 
-    def _read(self, owner: LoadedKeys, scope: str, progress: ProgressCallback) -> tuple[Subject, ...]:
+    def _read(
+        self, owner: LoadedKeys, scope: str, known: dict[str, str], progress: ProgressCallback
+    ) -> tuple[Subject, ...]:
         """Hash the files whose digests no note has, and begin a note for each part."""
-        known: dict[str, str] = {}
         stamps = {file.name: stamp_of(file) for files in self._files.values() for file in files}
         self._identity = owner.identity
         for kind, files in self._files.items():
@@ -239,13 +239,9 @@ def _remove(paths: Sequence[Path]) -> None:
 
 
 def _divide(folder: JobFolder) -> Mapping[str, tuple[FolderFile, ...]]:
-    """The files of each part that is worth it. Secrets and packs always stay in the job's own bundle."""
-    options = folder.settings.options
-    has_software = bool(options.packages or options.image)
-    groups = {
-        "inputs": tuple(each for each in folder.files if each.size >= LARGE_BYTES and not each.name.startswith(FOLDER)),
-        "software": tuple(each for each in folder.files if has_software and each.name.startswith(SOFTWARE)),
-    }
-    large = {kind: files for kind, files in groups.items() if sum(each.size for each in files) >= APART_BYTES}
+    """The files of the part, if it is worth it. Attachments are never in it."""
+    inputs = tuple(file for file in folder.files if file.size >= LARGE_BYTES and not file.name.startswith(FOLDER))
+    if sum(file.size for file in inputs) < APART_BYTES or folder.settings.options.folder_of:
+        return {}
     # A folder without attachments may use the reserved name for files of its own.
-    return {} if options.folder_of or (large and (folder.root / FOLDER).exists()) else large
+    return {} if (folder.root / FOLDER).exists() else {"inputs": inputs}

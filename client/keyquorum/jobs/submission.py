@@ -24,10 +24,12 @@ from keyquorum.jobs.idempotency import Idempotency
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.key_cache import RootCache
 from keyquorum.jobs.newest_epoch import EARLY_BYTES, NewestEpoch, OutdatedError
+from keyquorum.jobs.outputs import check_outputs, with_outputs
 from keyquorum.jobs.privacy import choose_form, require_granted_form
 from keyquorum.jobs.private_parts import PrivateParts
 from keyquorum.jobs.queue import priority_of
 from keyquorum.jobs.separate_inputs import Apart
+from keyquorum.jobs.software import SoftwarePlan
 from keyquorum.jobs.submit import DEFAULT_WINDOW, KeyToSeal, PreparedJob, key_for_team, prepare, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import waiting
@@ -103,8 +105,9 @@ class JobSubmission:
         """Whether the job may begin under an epoch that no quorum has confirmed yet."""
         owner = await self._session.unlocked("owner")
         is_small = sum(file.size for file in self._order.folder.files) <= EARLY_BYTES
-        # A delegate seals its job's key to the epoch at once, and approvers are not asked about a doubtful job.
-        return is_small and owner.delegate is None and not self._session.reason
+        needs_sealing_key = owner.delegate is not None or bool(self._order.settings.outputs)
+        # Approvers are not asked about a doubtful job.
+        return is_small and not needs_sealing_key and not self._session.reason
 
     async def _submit_once(self, *, speculate: bool) -> SubmittedJob:
         """Cancels the job that it has begun, unless it succeeds."""
@@ -131,11 +134,18 @@ class JobSubmission:
             settings = await resolve(session, replace(order.settings, regions=regions))
             if order.idempotency is not None:
                 order.idempotency.require_data(settings.options.data)
+            if settings.outputs:
+                await check_outputs(session, settings)
             settings = await GrantMethods(session).for_grants(order.folder, settings)
             return await choose_form(session, settings, self._regions)
 
     async def _submit_under(self, settings: JobSettings, epoch: NewestEpoch, record: KeyRecord) -> SubmittedJob:
         await epoch.require_usable(record)
+        if settings.outputs:
+            try:
+                settings = await with_outputs(self._session, settings, record)
+            except ClusterChangedError as error:
+                raise OutdatedError(error) from None
         with closing(Apart(self._session.profile.state_dir, self._order.folder)) as apart:
             try:
                 return await self._hand_in(await self._sign(settings, epoch, record, apart))
@@ -148,8 +158,18 @@ class JobSubmission:
     async def _sign(self, settings: JobSettings, epoch: NewestEpoch, record: KeyRecord, apart: Apart) -> _SignedJob:
         order = self._order
         owner = await self._session.unlocked("owner")
+        with self._connection.waiting(order.deadline):
+            software = await SoftwarePlan.of(
+                self._session, order.folder, settings, record.key_id, record.epoch, order.report
+            )
         subjects, settings = await apart.plan(
-            self._connection, owner, record, settings, order.report, provenance=bool(order.provenance)
+            self._connection,
+            owner,
+            record,
+            software.with_options(settings),
+            order.report,
+            provenance=bool(order.provenance),
+            known=software.digests,
         )
         team_key = None
         if owner.delegate is not None:
@@ -170,7 +190,9 @@ class JobSubmission:
             new_key=team_key,
         )
         require_granted_form(settings.code_grants, prepared.manifest, prepared.whole or prepared.manifest)
-        return _SignedJob(replace(prepared, checkpoint=order.checkpoint), owner, epoch, record, apart, team_key)
+        return _SignedJob(
+            replace(prepared, checkpoint=order.checkpoint), owner, epoch, record, apart, software, team_key
+        )
 
     async def _team_key(self, epoch: NewestEpoch, record: KeyRecord) -> KeyToSeal:
         await epoch.require_confirmed()  # with a new roster, a new owner can turn out to be a delegate
@@ -261,6 +283,7 @@ class JobSubmission:
         self, job: _SignedJob, key: DerivedKey, confirmed: bool, candidates: tuple[CandidateKey, ...], small_bytes: int
     ) -> Job:
         await asyncio.to_thread(self._remember, job, key)
+        await job.software.upload(self._session, self._order.report, job.prepared.manifest.not_after)
         # Once the job may be committed, a retry with the same idempotency key must find it.
         committing = job.epoch.keep_job if self._order.idempotency is not None else lambda: None
         return await send(
@@ -268,6 +291,7 @@ class JobSubmission:
             job.owner,
             job.prepared,
             job.apart,
+            job.software,
             key,
             self._order.report,
             confirmed,
@@ -293,6 +317,7 @@ class _SignedJob:
     epoch: NewestEpoch
     record: KeyRecord
     apart: Apart
+    software: SoftwarePlan
     team_key: KeyToSeal | None
     """The job's key, if a delegate submits it."""
 

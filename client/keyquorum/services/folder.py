@@ -29,6 +29,7 @@ from keyquorum.jobs.folders.settings import (
     WrittenFloat,
     read_secrets,
 )
+from keyquorum_core.datasets.reference import DataReference
 from keyquorum_core.encoding.setting_fields import (
     BOOLEAN,
     TEXT,
@@ -46,6 +47,7 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import PACKAGES_MOUNT, Service
 from keyquorum_core.job.setting_kinds import (
+    PUBLIC_SOURCES,
     VARIABLES,
     WHAT_IT_GETS,
     WHO_MAY_RUN,
@@ -82,6 +84,8 @@ class ServiceFile(SettingsTable):
     """``false`` leaves out a uv project's default groups, such as ``dev``."""
     own_packages: Annotated[bool, BOOLEAN] = True
     """``false`` installs only the dependencies of a uv project."""
+    public_sources: Annotated[tuple[str, ...], PUBLIC_SOURCES] = ()
+    """As in [job.toml](job-toml.md). The agent's worker.toml must allow them."""
     python: Annotated[str, PYTHON] = Target().python
     """The machine's Python, such as ``"3.12"``. Default: yours."""
     architecture: Annotated[str, ARCHITECTURE] = Target().architecture
@@ -96,7 +100,8 @@ class ServiceFile(SettingsTable):
     """``true`` [reads the data sets from the store](../guides/owner/data.md#stream-a-data-set) while the service
     runs."""
     data_sets: Annotated[tuple[str, ...], texts(8).named("data"), WHAT_IT_GETS] = ()
-    """Up to 8 data sets, as a name or ``OWNER/NAME``. Each appears in ``$KEYQUORUM_DATA`` under its name."""
+    """Up to 8 data sets, as a name, ``NAME@N`` or ``OWNER/NAME``. Each appears in ``$KEYQUORUM_DATA`` under its
+    name, without the version."""
     env: Annotated[Mapping[str, str], VARIABLES, WHAT_IT_GETS] = {}
     """An environment variable."""
     private: Annotated[bool | None, BOOLEAN, WHAT_IT_GETS] = None
@@ -128,13 +133,13 @@ def read_service(
     settings = written.job_settings()
     _require_named_guest(written.service.machines)
     service = replace(written.service, secrets=tuple(sorted(settings.secrets)))
-    data = written.data_sets
+    data = {name: "/" + DataReference.parse(name.rpartition("/")[2]).name for name in written.data_sets}
     common = set.intersection(*({name.partition(".")[0] for name in machine} for machine in service.machines))
     for wrong, what in (
         (service.shared == bool(settings.entrypoint), "either an entrypoint or `shared = true`"),
         (not (settings.classification and settings.regions), "a classification and regions"),
         (service.shared and isinstance(settings.packages, str), "no `packages` with `shared = true`"),
-        (any(f"/{name.rpartition('/')[2]}" == PACKAGES_MOUNT for name in data), "another name for its data set"),
+        (PACKAGES_MOUNT in data.values(), "another name for its data set"),
         (not common, "machines with the same type of evidence; create one service for each type"),
         (
             any(name.split("/")[0] in service.secrets for name in service.secrets if "/" in name),
@@ -157,7 +162,7 @@ def read_service(
         entrypoint=settings.entrypoint or ("*",),
         evidence_types=tuple(common.union(settings.evidence_types)),
         resources=replace(settings.resources, gpus=written.gpus),
-        data={name: "/" + name.rpartition("/")[2] for name in data},
+        data=data,
         options=options,
     )
     return JobFolder(path, tuple(sorted(files, key=lambda file: file.name.encode())), settings)

@@ -41,7 +41,7 @@ _DOUBTED_SECONDS: Final = 30 * 86400
 """For so long after the store was found old, each start compares all names, because a newer copy may be put back."""
 _STORED: Final = (
     "Jobs/", "Artifacts/", "Workers/", "DataStore/", "Services/", "Reviews/", "Channels/", "DataNotices/ListUses",
-    "Sealing/GetJobData", "Sealing/FindData", "Sealing/AddGrant", "Sealing/ListGrants", "Keys/Stock",
+    "Sealing/GetJobData", "Sealing/FindData", "Sealing/AddGrant", "Sealing/ListGrants", "Keys/Stock", "Software/",
 )  # fmt: skip
 _ALSO_AT_CUSTODIANS: Final = ("Keys/", "Sealing/GetKey", "DataNotices/", "Changes/Enter")
 _PARALLEL: Final = 8

@@ -40,6 +40,7 @@ from keyquorum_coordinator.server.parts import SERVICES, CoordinatorParts
 from keyquorum_coordinator.services.api import AGENT_ROLES, AgentsService
 from keyquorum_coordinator.sharing.delegates import DelegateAccess
 from keyquorum_coordinator.sharing.reviews_api import REVIEW_ROLES, ReviewsService
+from keyquorum_coordinator.software.api import SoftwareService
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc, sealing_pb2_grpc
@@ -51,6 +52,7 @@ from keyquorum_protos.v1.data_notices_pb2_grpc import add_DataNoticesServicer_to
 from keyquorum_protos.v1.data_store_pb2_grpc import add_DataStoreServicer_to_server
 from keyquorum_protos.v1.reviews_pb2_grpc import add_ReviewsServicer_to_server
 from keyquorum_protos.v1.services_pb2_grpc import add_ServicesServicer_to_server
+from keyquorum_protos.v1.software_pb2_grpc import add_SoftwareServicer_to_server
 from keyquorum_protos.v1.tunnels_pb2_grpc import add_TunnelsServicer_to_server
 from keyquorum_runtime.rpc.dispatch import one_queue
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer, RpcGuard
@@ -184,6 +186,7 @@ def _add_services(parts: CoordinatorParts, server: grpc.aio.Server) -> None:
         ),
         server,
     )
+    add_SoftwareServicer_to_server(SoftwareService(parts.job_requests.software, parts.jobs, parts.clock), server)
     rpc.add_JobsServicer_to_server(JobsService(parts.job_requests), server)
     rpc.add_ArtifactsServicer_to_server(ArtifactsService(parts.job_requests), server)
     rpc.add_WorkersServicer_to_server(WorkersService(parts.job_requests), server)

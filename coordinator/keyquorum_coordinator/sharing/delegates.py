@@ -63,12 +63,13 @@ _NEEDS: Final = {
             " Artifacts/Stat Artifacts/Download Artifacts/Locate",
         ),
         ((USE_DATA, DECRYPT, STORE), "Sealing/FindData Sealing/ListGrants DataStore/Get DataStore/List"),
+        ((SUBMIT,), "Software/Reserve Software/Locate Software/Write Software/GetSecret Software/PutSecret"),
         ((ENCRYPT,), "Keys/Stock"),
         ((DECRYPT, STORE), "DataStore/Locate DataStore/Read"),
         (
             (STORE,),
             "DataStore/Announce DataStore/ListBlocks DataStore/Write DataStore/Complete DataStore/Remove Jobs/Delete"
-            " DataNotices/ListUses",
+            " DataNotices/ListUses DataStore/GetOutputs",
         ),
     )
     for method in methods.split()

@@ -39,7 +39,8 @@ _HEAD_BYTES: Final = 4096
 _IDLE_SECONDS: Final = 10.0
 _STALL_SECONDS: Final = 30.0
 _REQUEST: Final = re.compile(
-    rb"(GET|PUT) /((?:jobs|data)(?:/[a-z0-9-]{1,64}){3,4})\?until=([0-9]{1,12})&signature=([0-9a-f]{64}) HTTP/1\.[01]"
+    rb"(GET|PUT) /((?:jobs|data|software)(?:/[a-z0-9-]{1,64}){3,4})"
+    rb"\?until=([0-9]{1,12})&signature=([0-9a-f]{64}) HTTP/1\.[01]"
 )
 _LENGTH: Final = re.compile(rb"\r\ncontent-length: ([0-9]{1,8})\r\n")
 _CHECK: Final = re.compile(rb"\r\n%s: ([0-9a-f]{56})\r\n" % CHECK_HEADER.encode())

@@ -7,6 +7,7 @@
 - ``listing``: the names and sizes of the files in a sealed folder
 - ``parts``: the opened parts in the custodians' answers, and how they give the key
 - ``outputs``: the labels and the unsigned header of a job's output
+- ``software``: wheels and image layers as encrypted blocks that an owner's jobs share
 - ``code``: the digest of everything that a job's owner chooses
 - ``grant``: the owner's permission for another owner's jobs, and its revocation
 - ``request``: a request for a grant

@@ -18,12 +18,7 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.manifest import PRIVATE_ENTRYPOINT, Manifest, Resources, Subject
 from keyquorum_core.job.options import JobOptions
-from keyquorum_core.job.private import split_private
-
-GRANT_SALT: Final = "0" * 64
-"""The salt of a private manifest under a grant that names code. The data's owner must get the same private part.
-
-A random one would hide nothing more, because the grant's code digest confirms the same guesses."""
+from keyquorum_core.job.private import GRANT_SALT, split_private
 
 _MARK: Final = "c0de02"
 _WHEEL: Final = re.compile(r"([\w.]+)-[\w.+!-]+/[\w.+!-]+\.whl", re.ASCII)
@@ -48,6 +43,8 @@ NOT_COVERED: Final = {
     "no_review": "it only makes custodians refuse a grant with a review, and the job does not get it",
     "sealed_key": "it only carries the key of a packed job",
     "apart": "it only says where the files are stored; the worker checks them against the subjects",
+    "blocks": "it only says where the software is stored; the worker checks it against the subjects",
+    "sources": "it only says where the software comes from; the worker checks it against the subjects",
     "folder_of": "it only says where the files are stored; the worker checks them against the subjects",
 }
 """The members and options of a manifest that the digest leaves out, each with the reason."""

@@ -20,6 +20,8 @@ from keyquorum_core.encoding.record_fields import (
     binary,
     check_members,
     integer,
+    nested,
+    optional,
     table,
     text,
     texts,
@@ -27,6 +29,7 @@ from keyquorum_core.encoding.record_fields import (
 )
 from keyquorum_core.encoding.setting_fields import BOOLEAN
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.job.outputs import OutputRequest
 from keyquorum_core.job.service import SERVICE, Service
 from keyquorum_core.job.setting_kinds import (
     ARGUMENT,
@@ -36,7 +39,15 @@ from keyquorum_core.job.setting_kinds import (
     WHOLE_NUMBER,
     WORD_SET,
 )
-from keyquorum_core.job.shared_fields import ANYWHERE, CHANNEL, EGRESS, MAX_DATA_SETS, MAX_NODES
+from keyquorum_core.job.shared_fields import (
+    ANYWHERE,
+    CHANNEL,
+    EGRESS,
+    MAX_DATA_SETS,
+    MAX_NODES,
+    PUBLIC_SOURCE,
+    SOURCE_FEATURE,
+)
 
 
 def _described(pattern: str, words: str) -> FieldKind:
@@ -50,7 +61,8 @@ _VARIABLE: Final = _described(
 _VALUE: Final = _described(r"[^\x00\ud800-\udfff]{0,4096}", "strings of at most 4096 characters")
 _LEAF_ROOM: Final = 6800  # the bytes of a release's leaf that are left for its ranks and its egress
 _OF_SERVICES: Final = {
-    *["architecture", "data", "egress", "env", "packages", "private", "sealed_key", "service", "stream"]
+    *["architecture", "data", "egress", "env", "packages", "private", "sealed_key", "service", "stream"],
+    *["blocks", "sources"],
 }
 _ONLY_READ: Final = {
     **dict.fromkeys(("delegate", "no_review", "pins", "worker_images"), "manifest-0.3"),
@@ -91,10 +103,16 @@ class JobOptions:
         default_factory=dict, hash=False
     )
     """The artifacts with files that are not in the bundle, each with the job that uploaded it, if not this one."""
+    blocks: Annotated[str, text("([0-9a-f]{32})?")] = ""
+    """The id of the list of the stored blocks that have the job's software (docs/spec/software.md)."""
+    sources: Annotated[tuple[str, ...], texts(text(PUBLIC_SOURCE), 16)] = ()
+    """The indexes and registries from which the worker downloads the job's public software."""
     data: Annotated[Mapping[str, str], table(_MOUNT, text(SHA256_HEX), MAX_DATA_SETS)] = field(
         default_factory=dict, hash=False
     )
     """The digests of the job's data sets, by the path at which the job sees them."""
+    outputs: Annotated[OutputRequest | None, optional(nested(OutputRequest))] = None
+    """The paths that the worker seals as data sets."""
     no_review: Annotated[tuple[str, ...], texts(text(SHA256_HEX), MAX_DATA_SETS)] = ()
     """The digests of the data sets whose owners may not review the job's results."""
     stream: Annotated[Bool, BOOLEAN, ARGUMENT, WHO_MAY_RUN] = False
@@ -153,4 +171,5 @@ class JobOptions:
         options = {_ONLY_READ.get(name, name) for name in write_given(self)}
         if CHANNEL in self.egress:
             options.add("channel")
-        return frozenset({*options, self.packages, self.architecture} - {"", "architecture"})
+        options.update(SOURCE_FEATURE + source for source in self.sources)
+        return frozenset({*options, self.packages, self.architecture} - {"", "architecture", "sources"})

@@ -30,6 +30,10 @@ from keyquorum_core.job.manifest import (
 from keyquorum_core.job.options import JobOptions
 
 MAX_PRIVATE: Final = 768 << 10
+GRANT_SALT: Final = "0" * 64
+"""The salt of a private manifest under a grant that names code. The data's owner must get the same private part.
+
+A random one would hide nothing more, because the grant's code digest confirms the same guesses."""
 _TEXT: Final = text(r"[^\x00]{0,4096}")  # the revealed manifest has the exact rules
 _LIMITS: Final = BundleLimits(max_files=MAX_SUBJECTS + 2, max_file_bytes=MAX_SOFTWARE, max_total_bytes=MAX_SOFTWARE)
 
@@ -60,7 +64,7 @@ def split_private(
     """The subjects and the options that stay public, and the private part. ``prepared`` names prepared files."""
     service = options.service
     subjects = sorted(subjects)
-    public = prepared | _read_by_the_scheduler(subjects, options)
+    public = prepared | _read_by_others(subjects, options, salt)
     part = _PrivatePart(
         salt=salt or secrets.token_hex(32),
         subjects=tuple(each for each in subjects if each.name not in public),
@@ -84,10 +88,10 @@ def split_private(
     return tuple(shown), replace(options, private=True, env=env, secrets=(), executables="", service=service), part
 
 
-def _read_by_the_scheduler(subjects: Iterable[Subject], options: JobOptions) -> set[str]:
-    """The scheduler reads the software, and whether there are secrets."""
+def _read_by_others(subjects: Iterable[Subject], options: JobOptions, salt: str) -> set[str]:
+    """The scheduler reads whether there are secrets. Under a grant, custodians compare the wheels with their pins."""
     names = {SECRETS} if options.secrets else set()
-    if options.packages or options.image:
+    if (options.packages or options.image) and (salt == GRANT_SALT or options.pins):
         names.update(each.name for each in subjects if each.name.startswith(SOFTWARE))
     return names
 

@@ -24,12 +24,26 @@ from keyquorum_core.encoding.setting_fields import (
     table,
 )
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.job.shared_fields import PUBLIC_SOURCE
 
 ARGUMENT: Final = object()
 """A further annotation: ``submit`` has an argument with the setting's name, which is read like the setting."""
 WHO_MAY_RUN: Final = ManualTable("who may run it")
 WHAT_IT_GETS: Final = ManualTable("what it gets")
 LIMITS: Final = ManualTable("limits")
+
+
+def _public_sources(fields: Fields, name: str) -> tuple[str, ...]:
+    urls = tuple(url.rstrip("/") for url in words(min_items=0).read(fields, name))
+    if len(urls) > 16 or not all(map(PUBLIC_SOURCE.fullmatch, urls)):
+        # The value is not shown, because it may contain a password.
+        raise bad_setting(
+            fields, name, "at most 16 URLs without a login, such as https://pypi.org/simple", "another value"
+        )
+    return urls
+
+
+PUBLIC_SOURCES: Final = TEXTS.read_by(_public_sources)
 
 
 def words(min_items: int = 1, split: Callable[[str], list[str]] = lambda word: [word]) -> Setting:

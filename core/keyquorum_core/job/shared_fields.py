@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import re
 from typing import Final
 
 from keyquorum_core.encoding.record_fields import FieldKind, text, texts
@@ -11,6 +12,9 @@ from keyquorum_core.encoding.record_fields import FieldKind, text, texts
 DATA_PURPOSE: Final = "data"
 KEY_PURPOSES: Final = frozenset({DATA_PURPOSE, "tokenize"})
 """Purposes for key requests only (:mod:`keyquorum_core.release.key_request`), so that a job cannot imitate one."""
+
+SOFTWARE_SECRET: Final = "keyquorum-software"  # noqa: S105 - the name of a key
+"""The name of the data key that wraps the secret of an owner's software (docs/spec/software.md)."""
 
 MAX_DATA_SETS: Final = 8
 MAX_NODES: Final = 64
@@ -25,6 +29,10 @@ DESTINATION: Final = FieldKind(
     lambda value: value == ANYWHERE or (_HOST.fits(value) and int(value.rpartition(":")[2]) < 1 << 16),
 )
 EGRESS: Final = texts(DESTINATION, 16)
+PUBLIC_SOURCE: Final = re.compile(r"(?=.{1,88}$)https?://[a-z0-9.-]+(:[0-9]{1,5})?(/[A-Za-z0-9_+~-][A-Za-z0-9._+~-]*)*")
+"""The URL of a package index or an image registry, without a login and without a slash at its end."""
+SOURCE_FEATURE: Final = "source "
+"""With such a URL, the feature of a worker whose admin allows that source."""
 
 
 def subject(data: bytes) -> bytes:

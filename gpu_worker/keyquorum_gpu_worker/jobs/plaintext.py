@@ -11,14 +11,26 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from keyquorum_core.datasets.code import executables_digest
+from keyquorum_core.datasets.software import SoftwareItem, SoftwareItems
 from keyquorum_core.encoding.streams import ByteSink, ByteSource
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
-from keyquorum_core.job.attachments import APART, FOLDER, MAX_FILES, PACKS, PRIVATE, SOFTWARE, StoredPart, read_parts
+from keyquorum_core.job.attachments import (
+    APART,
+    FOLDER,
+    ITEMS,
+    MAX_FILES,
+    PACKS,
+    PRIVATE,
+    SOFTWARE,
+    StoredPart,
+    read_parts,
+)
 from keyquorum_core.job.bundle import BundleFile, BundleLimits, FileDigest, read_bundle, write_bundle
 from keyquorum_core.job.file_hash import FileHash
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.keys import wipe
+from keyquorum_gpu_worker.sandbox.memory import free_space
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, failure
 
 if TYPE_CHECKING:
@@ -40,7 +52,7 @@ class EncryptedArtifact:
 
 def room_for_files(folder: ScratchFolder, manifest: Manifest) -> int:
     """Free bytes for the job's files. The rest is reserved for its output. On a tmpfs, this space is memory."""
-    return max(0, folder.free_bytes() - (manifest.resources.output_mib << 20))
+    return max(0, free_space(folder) - (manifest.resources.output_mib << 20))
 
 
 def unpack(
@@ -82,16 +94,22 @@ class Unpacking:
         self._work, self._beside = FileWriter(folder.work, user), FileWriter(folder.path, user)
         self._executable: list[str] = []
         self.parts: dict[str, StoredPart] = {}
+        self.items: tuple[SoftwareItem, ...] = ()
+        """The software that is in no artifact, and is not installed yet."""
 
     def read(self, key: bytes, source: ByteSource, associated_data: bytes) -> None:
         """Write the files of one artifact."""
         options, room = self._manifest.options, room_for_files(self._folder, self._manifest)
-        most = len(self._manifest.subjects) + bool(options.apart) + 1
+        has_items = bool(options.blocks or options.sources)
+        most = len(self._manifest.subjects) + bool(options.apart) + has_items + 1
         limits = BundleLimits(max_files=most, max_file_bytes=room, max_total_bytes=room)
         with DecryptingReader(key, source, associated_data) as reader:
             for file in read_bundle(reader, limits):
                 if file.name == APART and options.apart and not self.parts:
                     self.parts = read_parts(file.reader.read(_COPY_BYTES) or b"", options.apart)
+                elif file.name == ITEMS and has_items and file.size <= SoftwareItems.MAX_BYTES:
+                    items = SoftwareItems.parse(file.reader.readall()).items
+                    self.items = tuple(item for item in items if item.name not in self._skipped)
                 elif file.name == PRIVATE and PRIVATE not in self._expected:
                     continue  # it was read before, or is that of an array's first job
                 elif file.name not in self._skipped:
@@ -101,6 +119,11 @@ class Unpacking:
             # read_bundle should read to the verified end; this makes sure of it
             if not reader.finished and not self._skipped:
                 raise RefusedError(Reason.ARTIFACT, "the end of the bundle is missing")
+
+    def note_items(self) -> None:
+        """Call this when the ``items`` are written, and have the manifest's digests."""
+        for item in self.items:
+            self._expected.pop(item.name, None)
 
     def _write(self, file: BundleFile) -> None:
         options = self._manifest.options
@@ -191,7 +214,7 @@ class FileWriter:
         self._written: list[str] = []
         self.files = 0
 
-    def write(self, name: str, pieces: Iterable[bytes], *, executable: bool = False) -> None:
+    def write(self, name: str, pieces: Iterable[bytes | memoryview], *, executable: bool = False) -> None:
         """Raises :class:`RefusedError` (``BUNDLE``) if the name is taken, and :class:`UnavailableError`."""
         self.files += 1
         try:
@@ -225,7 +248,7 @@ class FileWriter:
     def _make_folder(self, name: str) -> None:
         if name not in self._folders:
             self._make_folder(os.path.dirname(name))
-            os.mkdir(f"{self._root}/{name}", 0o700)
+            Path(self._root, name).mkdir(0o700, exist_ok=True)  # several writers and threads can share a folder
             self._hand_over(f"{self._root}/{name}")
             self._folders.add(name)
 

@@ -16,6 +16,7 @@
 - ``served_sockets``: its sockets
 - ``processes``: finds, measures and ends processes
 - ``scratch``: the private folder for a job's plaintext
+- ``memory``: how much more the files on a tmpfs may take
 - ``fscrypt``: encrypts a job's folder on a disk
 - ``kernel``: system calls that Python does not offer
 """

@@ -11,9 +11,10 @@ from functools import partial
 from pathlib import Path
 
 from keyquorum_core.datasets.parts import DataSetParts
+from keyquorum_core.datasets.software import SoftwareItem, SoftwareItems
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.artifact import DecryptingReader, binding
-from keyquorum_core.job.attachments import PRIVATE, SECRETS, SOFTWARE, Secret, read_secrets
+from keyquorum_core.job.attachments import ITEMS, PRIVATE, SECRETS, SOFTWARE, Secret, read_secrets
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.private import reveal
@@ -21,6 +22,7 @@ from keyquorum_core.job.service import MAX_BUNDLE, PACKAGES_MOUNT
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_gpu_worker.data.download import read_body
 from keyquorum_gpu_worker.data.streaming.mounting import mount_data_set
+from keyquorum_gpu_worker.jobs.environment.items import fetch_items
 from keyquorum_gpu_worker.sandbox import fuse
 from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_gpu_worker.services.settings import FileAccess, Placement
@@ -36,6 +38,8 @@ class ServiceContents:
     code: Mapping[str, tuple[bytes, bool]]
     manifest: Manifest
     """With its private part, if it has one."""
+    items: tuple[SoftwareItem, ...] = ()
+    """The wheels that are not in ``code``."""
 
 
 def open_bundle(bundle: bytes, root: bytes, manifest: Manifest, service: JobBinding) -> ServiceContents:
@@ -45,13 +49,18 @@ def open_bundle(bundle: bytes, root: bytes, manifest: Manifest, service: JobBind
         files = {each.name: (each.reader.readall(), each.executable) for each in read_bundle(reader, limits)}
     if manifest.options.private:
         manifest = reveal(manifest, files.pop(PRIVATE, (b"", False))[0])
+    has_items = manifest.options.blocks or manifest.options.sources
+    items = SoftwareItems.parse(files.pop(ITEMS, (b"", False))[0]).items if has_items else ()
     digests = {name: hashlib.sha256(data).hexdigest() for name, (data, _) in files.items()}
     expected = {each.name: each.sha256 for each in manifest.subjects}
-    if manifest.options.packages and PACKAGES_MOUNT in manifest.options.data:  # ServicePackages compares the wheels
+    # ServicePackages compares the wheels that come from elsewhere.
+    if manifest.options.packages and PACKAGES_MOUNT in manifest.options.data:
         expected = {name: digest for name, digest in expected.items() if not name.startswith(SOFTWARE)}
+    for item in items:
+        expected.pop(item.name, None)
     if digests != expected or SECRETS not in files:
         raise RefusedError(Reason.DIGEST, "the service's files are not those that its manifest names")
-    return ServiceContents(read_secrets(files.pop(SECRETS)[0], manifest.service.secrets), files, manifest)
+    return ServiceContents(read_secrets(files.pop(SECRETS)[0], manifest.service.secrets), files, manifest, items)
 
 
 def placements(manifest: Manifest, listed: Sequence[Placement] | None, access: FileAccess) -> Sequence[Placement]:
@@ -119,7 +128,12 @@ async def write_files(
 
 
 def _wait(error: KeyquorumError) -> None:
-    logger().warning("waiting for a data set", **error.as_dict())
+    logger().warning("waiting for a data set or for packages", **error.as_dict())
+
+
+async def write_wheels(top: Path, contents: ServiceContents, leasing: Leasing, user: int | None) -> None:
+    """Add the wheels that are not in the bundle to the code in ``top``."""
+    await fetch_items(leasing.link, leasing.binding.job_id, contents.manifest, contents.items, top, user, _wait)
 
 
 def write_code(top: Path, contents: ServiceContents, access: FileAccess) -> None:

@@ -9,4 +9,5 @@
 - ``checks``: protects a block that is written over plain HTTP
 - ``direct``: the threads and connections that data sets and artifacts use for signed URLs
 - ``transfer``: reads and writes verified blocks, directly or through the coordinator
+- ``software``: does the same for the blocks of wheels and image layers
 """

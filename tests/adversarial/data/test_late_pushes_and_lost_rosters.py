@@ -1,19 +1,15 @@
 """A push notices an epoch's end. A restored coordinator learns rosters, whichever envelopes the ledger has."""
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 
-from keyquorum.data import store
-from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store
-from keyquorum.services import methods
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import sign_roster
 from tests.support.bed.cluster import connect, fails, next_roster, running_cluster, scene
 from tests.support.custodian import new_roster, save_keys
-from tests.support.keys.held_requests import hold, rotate
+from tests.support.keys.held_requests import rotate
 from tests.support.restores.data import _destroy
 from tests.support.rights.services import folder
 from tests.support.rights.stored_data import announced, seal
@@ -51,22 +47,6 @@ async def test_a_held_push_notices_the_end_of_its_epoch(scene, tmp_path, monkeyp
         else:
             await client.data_push(file)
             assert "which is retired" in caplog.text
-
-
-async def test_a_service_sends_no_wheels_under_an_ended_epoch(scene, folder, monkeypatch, announced):
-    def large_wheels(found, to, _, out):
-        header = read_sealed(seal(scene, to, out.parent).rename(out))
-        options = replace(found.settings.options, data={methods.PACKAGES_MOUNT: header.digest})
-        return replace(found, settings=replace(found.settings, options=options))
-
-    await rotate(scene)
-    monkeypatch.setattr(methods, "_seal_large_wheels", large_wheels)
-    monkeypatch.setattr(methods, "_pack", lambda *_: (b"", b""))
-    hold(monkeypatch, store, "check_header", lambda: rotate_later(scene))
-    async with connect(scene) as client:
-        with pytest.raises(KeyquorumError) as caught:
-            await client.service_create(folder, key="key-1", until="1d")
-    assert (announced, caught.value.reason) == ([], Reason.KEY_STATE)
 
 
 async def test_a_client_follows_new_operators_through_a_restored_coordinator(scene, monkeypatch):

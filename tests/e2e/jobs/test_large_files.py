@@ -141,9 +141,9 @@ def test_an_unchanged_image_is_neither_read_nor_sent_again(running, client, fold
     second = client.submit(folder, key=running.key, evidence="tdx", progress=reports.append)
     client.cancel(first)
     client.cancel(second)
-    assert second.job.manifest.options.apart == {"software": first.id}
-    assert second.job.manifest.subjects[-1].blake3 == blake3(layer).hexdigest()
-    assert moved == ["software"] * 3
+    assert second.job.manifest.options.blocks == first.job.manifest.options.blocks != ""
+    assert second.job.manifest.subjects[-1].sha256 == hashlib.sha256(layer).hexdigest()
+    assert moved == ["blocks"] * 3
     assert any(each.stage == "read" for each in reports) is not bool(stamp_of(read_folder(folder).files[-1]))
 
 

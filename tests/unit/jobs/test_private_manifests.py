@@ -12,7 +12,7 @@ from keyquorum_core.job.artifact import EncryptingWriter
 from keyquorum_core.job.attachments import PRIVATE, SECRETS, SOFTWARE
 from keyquorum_core.job.bundle import write_bundle
 from keyquorum_core.job.options import JobOptions
-from keyquorum_core.job.private import conceal, find_private, reveal
+from keyquorum_core.job.private import GRANT_SALT, conceal, find_private, reveal
 from keyquorum_core.job.service import Service
 from tests.support.ceremonies import refused
 from tests.support.samples import signed_vectors
@@ -74,6 +74,15 @@ def test_the_scheduler_still_learns_what_a_job_needs():
     assert signed.software_id == whole.software_id != ""
     assert signed.needs == whole.needs - {"env", "executables"} | {"manifest-0.4"}
     assert "secrets" not in conceal(example(JobOptions()))[0].needs
+
+
+def test_wheels_are_named_only_where_custodians_compare_them_with_a_grant():
+    whole = example(OPTIONS["job"])
+    assert WHEEL not in conceal(whole)[0].subjects
+    assert WHEEL in conceal(whole, GRANT_SALT)[0].subjects
+    other = replace(whole, subjects=(replace(WHEEL, sha256="ef" * 32),))
+    assert other.software_id == whole.software_id, "a worker reports it, so it must confirm no guess"
+    assert other.software_digest != whole.software_digest
 
 
 def test_a_public_manifest_has_no_private_part():

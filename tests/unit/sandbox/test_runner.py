@@ -180,8 +180,8 @@ def test_a_folder_on_a_disk_is_encrypted_if_its_file_system_can(tmp_path: Path) 
 
 def test_kept_software_is_deleted_after_its_time_also_for_a_killed_worker(tmp_path: Path) -> None:
     killed, living = Shelf(tmp_path, "killed"), Shelf(tmp_path, "living")
-    killed.put("abc", ScratchFolder(tmp_path, None))
-    assert (killed.names(), living.take("abc", None)) == (["abc"], None)
+    killed.put("abc", "def", ScratchFolder(tmp_path, None))
+    assert (killed.names(), living.take("def", None)) == (["abc"], None)
     living.tend(0.2)
     eventually(lambda: not list(tmp_path.iterdir()), "the entry is deleted")
     living.close()

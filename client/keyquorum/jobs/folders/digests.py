@@ -44,6 +44,8 @@ def digests_of(files: Sequence[FolderFile], progress: ProgressCallback, blake3: 
 
 
 def _digest(file: FolderFile, digest: FileHash, count: Callable[[int], None]) -> str:
+    if file.in_registry is not None:  # the worker checks it
+        return file.in_registry[2].removeprefix("sha256:")
     try:
         with file.open() as opened:
             if file.size < LARGE_BYTES:

@@ -17,6 +17,7 @@ from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.image import read_image
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.attachments.packs import pack, too_many
+from keyquorum.jobs.folders.attachments.registry import is_reference, read_public_image
 from keyquorum.jobs.folders.attachments.secrets import secrets_file
 from keyquorum.jobs.folders.attachments.uv_project import PYPROJECT
 from keyquorum.jobs.folders.digests import digests_of
@@ -149,7 +150,10 @@ def _attach(
             Reason.MALFORMED, "the job has both `image` and `packages`", next_step="Install the packages in the image."
         )
     if settings.image:
-        image = read_image(path / os.path.expanduser(settings.image), settings.architecture)
+        if is_reference(settings.image):
+            image = read_public_image(settings.image, settings.architecture)
+        else:
+            image = read_image(path / os.path.expanduser(settings.image), settings.architecture)
         files += image.files
         options = replace(options, image=image.id, architecture=image.architecture)
         settings = replace(settings, entrypoint=settings.entrypoint or image.command)
@@ -166,7 +170,7 @@ def check_bundle(files: Sequence[FolderFile]) -> None:
     software = sum(file.size for file in files if file.name.startswith(SOFTWARE))
     for what, most, actual in (
         ("files", limits.max_files, len(files)),
-        ("bytes in one file", limits.max_file_bytes, max(file.size for file in files)),
+        ("bytes in one file", limits.max_file_bytes, max(file.size for file in files if not file.in_registry)),
         ("bytes in all", limits.max_total_bytes, sum(file.size for file in files) - software),
         ("bytes of image or packages", MAX_SOFTWARE, software),
     ):

@@ -210,8 +210,8 @@ class JobSettings:
     def amended(self, arguments: Mapping[str, object]) -> JobSettings:
         """The settings with the caller's :func:`content_arguments`, which have the same rules as in the file.
 
-        None is no value. ``data``, ``outputs``, ``secrets``, ``include`` and ``exclude`` add to what the file has. Paths
-        of secrets and software start at the present folder, not at the job's.
+        None is no value. ``data``, ``outputs``, ``secrets``, ``include`` and ``exclude`` add to what the file has.
+        Paths of secrets and software start at the present folder, not at the job's.
         """
         given = {name: _as_in_toml(value) for name, value in arguments.items() if value is not None}
         for name in ("egress", "worker_images"):

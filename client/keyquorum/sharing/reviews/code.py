@@ -98,6 +98,8 @@ def _check(terms: Terms, draft: Manifest, stored: ResultFiles, names: Sequence[s
         or options.service
         or options.folder_of
         or options.apart
+        or options.blocks
+        or options.sources
         or options.sealed_key
     ):
         raise RefusedError(Reason.GRANT, "the request has secrets or other parts that cannot be reviewed")

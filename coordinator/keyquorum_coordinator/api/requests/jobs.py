@@ -19,6 +19,7 @@ from keyquorum_coordinator.admin.revocations import RevocationsInForce
 from keyquorum_coordinator.api.access import (
     OUTPUT,
     ArtifactAccess,
+    require_may_name_outputs,
     require_no_posing,
     require_own_job,
     require_owned,
@@ -56,6 +57,7 @@ from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.sharing.held_results import decisions_for
+from keyquorum_coordinator.software.store import SoftwareStore
 from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_coordinator.storage.plain_sql import SqlTransaction, within
@@ -101,6 +103,7 @@ class JobRequests:
         *,
         jobs: JobStore,
         artifacts: ArtifactStore,
+        software: SoftwareStore,
         records: RecordWriter,
         releases: ReleaseRunner,
         retention: Retention,
@@ -121,6 +124,7 @@ class JobRequests:
     ) -> None:
         self.jobs = jobs
         self.artifacts = artifacts
+        self.software = software
         self.records = records
         self.releases = releases
         self.retention = retention
@@ -245,7 +249,9 @@ class JobRequests:
         now = int(self.clock())
         decide = self.policy.check_submission
         if peer.delegation is not None:
-            require_no_posing(peer.delegation, peer, (await asyncio.to_thread(peek_request, envelope)).document, now)
+            claimed = (await asyncio.to_thread(peek_request, envelope)).document
+            require_no_posing(peer.delegation, peer, claimed, now)
+            require_may_name_outputs(peer.delegation, claimed)
         try:
             return await self.jobs.database.call(how, envelope, peer.name, now, self._epochs, decide)
         except RefusedError as error:
@@ -370,6 +376,10 @@ class JobRequests:
             await self.artifacts.share(job_id, peer.name, source)
         for kind, source in facts_of(job).manifest.options.apart.items():
             await self.artifacts.reuse(job_id, peer.name, kind, source)
+        options = facts_of(job).manifest.options
+        blocks = "" if options.folder_of else options.blocks  # an array's first job stays as long as the others run
+        if blocks:
+            await self.software.keep_for_job(peer.name, blocks, job_id)
 
         replaced: list[StoredJob] = []
 
@@ -383,7 +393,10 @@ class JobRequests:
                 self.jobs.heard(replaced)
             return committed
 
-        return await self.saved(await store_with(self.artifacts, job_id, small, change))
+        job = await self.saved(await store_with(self.artifacts, job_id, small, change))
+        if blocks:
+            await self.software.end_claims(peer.name, blocks)
+        return job
 
     async def watch(self, peer: AuthenticatedPeer, job_id: str, after: int) -> AsyncGenerator[StoredJobEvent]:
         """Events after number ``after`` until the job has ended. Raises ``UNAVAILABLE`` when the coordinator stops."""

@@ -36,7 +36,7 @@ _REPLACED: Final = ("folders/", "stocks/")
 """The folders whose objects are overwritten with other content."""
 _DISPOSABLE: Final = ("headers/", _HEALTH)
 """The folders in which no deleted object is ever needed again."""
-FOLDERS: Final = ("records/", "data/", "jobs/", "requests/", *_REPLACED, *_DISPOSABLE)
+FOLDERS: Final = ("records/", "data/", "jobs/", "software/", "requests/", *_REPLACED, *_DISPOSABLE)
 _MAX_REMEMBERED: Final = 100_000
 _BATCHES_IN_A_CALL: Final = 4
 """A caller waits for at most this many batches of deletions. The next sweep does the rest."""

@@ -25,6 +25,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.shared_fields import DATA_PURPOSE, SOFTWARE_SECRET
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.revocations import Revocations
@@ -182,6 +183,8 @@ def require_allowed(delegation: Delegation, signed: Manifest | KeyRequest, heade
         delegation.require_name(signed.name)
     elif headers:
         _require_key_commitment(delegation, headers[0])
+    elif (signed.purpose, signed.name) == (DATA_PURPOSE, SOFTWARE_SECRET):
+        delegation.require_action(delegations.SUBMIT)  # this key decrypts no data, and every job's upload needs it
     else:
         # The key that encrypts also decrypts.
         delegation.require_action(delegations.DECRYPT)

@@ -3,6 +3,7 @@
 - ``provider``: what this worker can provide, and the environment of one job
 - ``checks``: proves in the sandbox what this worker can provide
 - ``probes``: the program that tries it
+- ``items``: gets the wheels and layers that are not in the bundle
 - ``software``: installs packages and images in the sandbox
 - ``software_cache``: keeps them for the next job
 - ``install_wheels``: the program that makes a virtual environment

@@ -26,7 +26,7 @@ from keyquorum_core.job.attachments import (
 from keyquorum_core.job.live_artifacts import RESUME_FEATURE
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MANIFEST_FORMATS
-from keyquorum_core.job.shared_fields import CHANNEL
+from keyquorum_core.job.shared_fields import CHANNEL, SOURCE_FEATURE
 from keyquorum_gpu_worker.jobs.environment.checks import ProbeOutcome, check_installers, check_network, check_sandbox
 from keyquorum_gpu_worker.jobs.environment.driver import CDI_FOLDERS, PROGRAMS, GpuDriver, find_driver
 from keyquorum_gpu_worker.jobs.environment.egress import Networks, Note, Relay
@@ -47,6 +47,7 @@ ALWAYS = frozenset(
         "packed",
         "sealed_key",
         "folder_of",
+        "blocks",
         "apart",
         "executables",
         "zstd",
@@ -72,12 +73,14 @@ class Provider:
         networks: Networks = (),
         cdi: Sequence[Path] = CDI_FOLDERS,
         network: NetworkSettings | None = None,
+        sources: Sequence[str] = (),
     ) -> None:
         self.network = network or NetworkSettings()
         self.scratch = scratch
         self.networks = networks
         self.shelf = Shelf(scratch, worker)
         self._cdi = cdi
+        self._sources = {SOURCE_FEATURE + source for source in sources}
 
     @cached_property
     def _checked(self) -> tuple[dict[str, object], list[ProbeOutcome]]:
@@ -115,7 +118,7 @@ class Provider:
         if "data" in proved:
             with ScratchFolder(self.scratch, None) as folder:
                 proved |= {"stream"} if fuse.works(folder.path / "data") else set()
-        return frozenset({*ALWAYS, *proved, *(["cdi"] if self.driver else [])})
+        return frozenset({*ALWAYS, *proved, *self._sources, *(["cdi"] if self.driver else [])})
 
     @property
     def features(self) -> frozenset[str]:
@@ -162,7 +165,7 @@ class Environment:
         self._relays = {
             each: Relay(each, provider.networks, note) for each in manifest.options.egress if each != CHANNEL
         }
-        self._software = provider.shelf.take(manifest.software_id, user) if shared else None
+        self._software = provider.shelf.take(manifest.software_digest, user) if shared else None
         self.cached = self._software is not None
         """Whether the job's packages or image are installed already."""
 
@@ -210,7 +213,7 @@ class Environment:
         if self._software is not None and (self._stop.is_set() or not self._shared):
             self._software.remove()
         elif self._software is not None:
-            self._provider.shelf.put(self._manifest.software_id, self._software)
+            self._provider.shelf.put(self._manifest.software_id, self._manifest.software_digest, self._software)
 
     def _image(self, path: Path) -> ImageConfig:
         config, expected = read_bytes(path, "the image's configuration", MAX_DOCUMENT), self._manifest.options.image

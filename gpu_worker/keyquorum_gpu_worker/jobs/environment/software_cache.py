@@ -1,8 +1,8 @@
 """Keeps installed packages and images between jobs, for :data:`KEPT_SECONDS` seconds.
 
-An entry is a job folder that was closed and renamed to ``NAME.WORKER.SOFTWARE_ID``. It gets its original name again
-when a job takes it, because installed scripts contain their path. Renaming is atomic, so all processes of a worker can
-share the shelf.
+An entry is a job folder that was closed and renamed to ``NAME.WORKER.ID-DIGEST``, with the manifest's ``software_id``
+and ``software_digest``. It gets its original name again when a job takes it, because installed scripts contain their
+path. Renaming is atomic, so all processes of a worker can share the shelf.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import time
 from pathlib import Path
 
 from keyquorum_core.errors import UnavailableError
+from keyquorum_gpu_worker.sandbox.memory import lacks_memory
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 
 KEPT_SECONDS = 15 * 60
@@ -38,7 +39,7 @@ class Shelf:
         def remove_old() -> None:
             while not closed.is_set():
                 for since, path in self._entries("*"):
-                    if abs(time.time() - since) > seconds:
+                    if abs(time.time() - since) > seconds or lacks_memory(self._base, 0):
                         self._drop(path)
                 closed.wait(seconds / 60)
 
@@ -55,24 +56,28 @@ class Shelf:
             self._drop(path)
 
     def names(self) -> list[str]:
-        """The ``software_id`` of each entry."""
-        return [path.suffix[1:] for _, path in self._entries(self._worker)]
+        """The ``software_id`` of each entry. The digest stays here, because it would confirm a guess of the wheels."""
+        return [path.suffix[1:].partition("-")[0] for _, path in self._entries(self._worker)]
 
-    def take(self, name: str, user: int | None) -> ScratchFolder | None:
+    def take(self, digest: str, user: int | None) -> ScratchFolder | None:
         for _, path in self._entries(self._worker):
-            if path.suffix[1:] == name and (folder := ScratchFolder.resume(path, user)):
+            if path.suffix.partition("-")[2] == digest and (folder := ScratchFolder.resume(path, user)):
                 return folder
         return None
 
-    def put(self, name: str, folder: ScratchFolder) -> None:
-        folder.put_aside(f"{self._worker}.{name}")
+    def put(self, name: str, digest: str, folder: ScratchFolder) -> None:
+        folder.put_aside(f"{self._worker}.{name}-{digest}")
 
     def make_room(self, needed: int) -> None:
         """Remove the oldest entries until ``needed`` bytes and half of the scratch space are free."""
         entries = self._entries(self._worker)
         for number, (_, path) in enumerate(entries):
             space = shutil.disk_usage(self._base)
-            if len(entries) - number >= _MOST_KEPT or space.free < max(needed, space.total // 2):
+            if (
+                len(entries) - number >= _MOST_KEPT
+                or space.free < max(needed, space.total // 2)
+                or lacks_memory(self._base, needed)
+            ):
                 self._drop(path)
 
     def _entries(self, worker: str) -> list[tuple[float, Path]]:

@@ -13,5 +13,6 @@
 - ``pip_sources``: makes uv use the indexes that pip uses
 - ``pins``: reads pinned requirements without resolving them
 - ``image``: reads a container image
+- ``registry``: reads an image in a public registry
 - ``gzip_index``: reads a compressed archive from any position
 """

@@ -18,6 +18,8 @@ class FolderFile:
     executable: bool = False
     origin: tuple[str, int] | None = field(default=None, compare=False, repr=False)
     """The file on disk that the bytes come from, and their position in its content."""
+    in_registry: tuple[str, str, str] | None = field(default=None, compare=False, repr=False)
+    """For a layer of a public image: its registry, its repository and its digest. ``open`` downloads it."""
 
     @staticmethod
     def of(name: str, data: bytes) -> FolderFile:

@@ -184,11 +184,11 @@ def _in_layout(store: _Store) -> Iterator[tuple[str, tuple[str, ...]]]:
             yield _blob(document.object("config")), layers
             continue
         for entry in (Fields(each, name) for each in document.list("manifests", max_items=_MOST_MANIFESTS)):
-            if _can_run(entry) and (blob := _blob(entry)) in store.places and blob not in names:
+            if can_run(entry) and (blob := _blob(entry)) in store.places and blob not in names:
                 names.append(blob)
 
 
-def _can_run(entry: Fields) -> bool:
+def can_run(entry: Fields) -> bool:
     """Whether an entry of an index may be an image for Linux, and not a statement about one."""
     if "artifactType" in entry and "image.config" not in entry.text("artifactType"):
         return False

@@ -1,7 +1,7 @@
 """Installs a project's own packages into the job's files, as ``uv run`` does into its environment.
 
-They do not travel as wheels, because the coordinator sees the names and digests of those, and because each edit would
-make the worker install all packages again (docs/spec/bundle.md, "A project's own packages").
+They do not travel as wheels, because a manifest under a grant shows the names and digests of those, and because each
+edit would make the worker install all packages again (docs/spec/bundle.md, "A project's own packages").
 
 Invariant: a build backend sees only a copy of the files that the selection sends.
 """
