@@ -11,6 +11,7 @@ from keyquorum_core.changes.transfers import Acceptance, OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import peek_payload, peek_type
 from keyquorum_core.datasets.deletion import DELETION_TYPE, Deletion
+from keyquorum_core.datasets.reference import DataReference
 from keyquorum_core.ledger.entry_index import EntryIndex, IndexStatement
 from keyquorum_core.migration.epoch_lists import OldEpochs
 from keyquorum_core.migration.revocation_lists import RevocationList
@@ -61,7 +62,14 @@ def _decisions():
     return [peek_payload(each, CHANGE_TYPE, "vector") for each in payloads]
 
 
+def _versions():
+    envelopes = (each["envelope"] for each in load("change-rules")["vectors"] if "adds a version" in each["name"])
+    return [peek_payload(each, CHANGE_TYPE, "vector") for each in envelopes]
+
+
 CHANGES = (
+    Target("data-set-versions", _body, _versions, 1 << 15),
+    Target("data-reference", lambda data: DataReference.parse(data.decode("latin-1")), lambda: [b"model@12"]),
     Target("decided", lambda data: CommitDeclaration.read(Bulletin.parse(data)), _decisions, 1 << 13),
     Target("transfer", _transfer, lambda: _of_transfers(CHANGE_TYPE), 1 << 15),
     Target("deletion", Deletion.parse, lambda: _of_transfers(DELETION_TYPE), 1 << 13),

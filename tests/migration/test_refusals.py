@@ -1,8 +1,11 @@
 """Every role refuses a roster from before the migration, changes nothing, and names the command."""
 
+from dataclasses import replace
+
 import pytest
 
 from keyquorum.admin.rosters.editing import change_roster
+from keyquorum.admin.rosters.minimum_version import minimum_version_after
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.profile import load_profile
 from keyquorum_coordinator import config as coordinator
@@ -11,6 +14,7 @@ from keyquorum_custodian.node import open_node
 from keyquorum_gpu_worker import config as worker
 from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_local.layout import open_layout
+from scripts.vectors.cluster.make_change_vectors import FIRST
 from tests.support.agents import Agent
 from tests.support.custodian import PASSPHRASE
 from tests.support.processes.release_data import ReleaseData
@@ -73,3 +77,11 @@ def test_operators_sign_no_older_roster_and_migrate_only_on_purpose(layout):
     assert refused(change_roster, layout.roster(), **unchanged) is Reason.ROSTER
     with pytest.raises(MalformedError, match="no node runs under"):
         change_roster(layout.roster(), **unchanged, oldest_release="0.3")
+
+
+def test_the_minimum_cluster_version_rises_only_on_request():
+    migrated, raised = (replace(FIRST, oldest_release=release) for release in ("0.4", "0.6"))
+    assert [minimum_version_after(roster, None) for roster in (None, migrated, raised)] == ["0.6", "0.4", "0.6"]
+    assert minimum_version_after(migrated, "0.6") == "0.6"
+    with pytest.raises(MalformedError, match="cannot be lowered"):
+        minimum_version_after(raised, "0.4")

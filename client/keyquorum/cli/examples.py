@@ -39,7 +39,11 @@ EXAMPLES: Final[dict[str, dict[str, str]]] = {
     },
     "data decrypt": {"Decrypt a data set": "data decrypt prices.kqs plain.csv"},
     "data show": {"Show a data set's owner, key and epoch": "data show prices.kqs"},
-    "data push": {"Store a data set in the cluster, for jobs": "data push prices.kqs"},
+    "data push": {
+        "Encrypt and store a folder, for jobs": "data push model --name model --key demo --classification research",
+        "Store its next version": "data push model --name model --new-version",
+        "Store a sealed file": "data push prices.kqs",
+    },
     "data list": {"List your stored data sets": "data list"},
     "data pull": {"Download a stored data set, which stays encrypted": "data pull prices copy.kqs"},
     "key rotate": {"Give a key a new epoch. Existing data can still be decrypted": "key rotate demo"},

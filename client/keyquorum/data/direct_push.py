@@ -42,7 +42,7 @@ from keyquorum_core.datasets.header import DataSetDescription
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.names import KEY_ID, SHA256_HEX, check
 from keyquorum_core.encoding.transcript import H
-from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 from keyquorum_runtime.blocks.transfer import BlockTransfer
 from keyquorum_runtime.disk.atomic import replace_file
 
@@ -125,7 +125,8 @@ class DirectPush:
         session, labels = self._session, await self._inherited_labels(newest)
         if not (labels.key and labels.classification):
             step = "Add --key and --classification (key= and classification= in Python)."
-            raise wrong("the labels", f"a key and a classification for the data set {labels.name}", "none", step)
+            message = f"the new data set {labels.name} needs a key and a classification"
+            raise MalformedError(Reason.MALFORMED, message, next_step=step)
         owner = await session.unlocked("owner")
         await check_classification(session.connection("owner"), labels.classification)
         to = await fetch_sealing_key(session, labels.key)
@@ -198,7 +199,8 @@ def _open_source(source: Path, own_keys: ProfileKeys) -> Plaintext:
     plain = Plaintext(source, own_keys)
     with _reading(), plain.reader() as reader:
         if reader.read(len(MAGIC)) == MAGIC:
-            raise wrong("name", "none for a sealed file, which has its name and labels", str(source), "Leave them out.")
+            step = "Push it without --name and labels, because it has its own."
+            raise MalformedError(Reason.MALFORMED, f"{source} is sealed already", next_step=step)
     return plain
 
 

@@ -33,7 +33,7 @@ from keyquorum.data.uses import require_unused, some_of
 from keyquorum_core.datasets.body import CommittedBody
 from keyquorum_core.datasets.reference import DataReference
 from keyquorum_core.encoding.names import SHA256_HEX
-from keyquorum_core.errors import KeyquorumError, Reason, StateError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
 
@@ -93,7 +93,7 @@ class StorageMethods:
         has_labels = any(label is not None for label in (key, classification, export_control, regions, purposes))
         if has_labels or await asyncio.to_thread(os.path.isdir, path):
             step = "Add --name (name= in Python). A sealed file needs no name and no labels."
-            raise wrong("name", "a name for the data set that is to be encrypted", "none", step)
+            raise MalformedError(Reason.MALFORMED, f"{os.fspath(path)} needs a name to be encrypted", next_step=step)
         if SHA256_HEX.fullmatch(digest := os.fspath(path)) and not await asyncio.to_thread(os.path.lexists, path):
             return (await Store(self._session).name_again(digest, new_version=new_version)).facts
         pushed = await push(
@@ -187,7 +187,8 @@ class StorageMethods:
         listing = await DataSetChanges.of(self._session)
         by_name, doomed = name == entry.facts.name, [entry]
         if reference.version:
-            entry = await store.confirmed(name, entry)
+            if not await listing.has_removed(entry.header, reference.version):  # otherwise this call is a retry
+                entry = await store.confirmed(name, entry)
         elif all_versions:
             async with aclosing(store.entries()) as entries:
                 named = [other async for other in entries if other.facts.name == name]

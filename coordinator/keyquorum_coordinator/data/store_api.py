@@ -232,10 +232,9 @@ class DataStoreService(rpc.DataStoreServicer):
     async def _output(self, block: pb.BlockName, context: Context) -> UnsignedHeader:
         """A worker writes only the outputs of the job that it holds, and only until they are signed."""
         job = await self._jobs.held(block.job_id, peer_of(context).name)
-        header = await self._outputs.header(job.job_id, block.data_set)
-        if await self._outputs.is_data_set(header.digest):
+        if await self._outputs.is_data_set(block.data_set):
             raise RefusedError(Reason.ROLE, "only its owner may write a data set", expected="owner", actual="worker")
-        return header
+        return await self._outputs.header(job.job_id, block.data_set)
 
     async def _header(self, owner: str, name: str) -> DataSetHeader:
         stored = await self._database.read(partial(catalogue.find, owner, name))

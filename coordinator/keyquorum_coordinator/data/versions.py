@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.ledger.authority import TopicTable
 from keyquorum_coordinator.storage.plain_sql import within
-from keyquorum_core.changes.owners import MAX_LISTED, VERSIONS_SINCE, DataSetValue, data_set_topic
+from keyquorum_core.changes.owners import MAX_LISTED, VERSIONS_SINCE, DataSetValue, data_set_topic, removed_version
 from keyquorum_core.changes.topics import UPGRADED
 from keyquorum_core.datasets.header import DataSetDescription, DataSetHeader
 from keyquorum_core.datasets.reference import DataReference
@@ -23,13 +23,18 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 def resolve(owner: str, reference: str, session: Session) -> str:
     """The digest that an owner's reference means, or the empty string. That data set need not be stored.
 
-    A name without versions in the ledger means its latest upload."""
+    A name without versions in the ledger means its latest upload. A removed version is found until its ciphertext is
+    deleted, so that its removal can be repeated."""
     # A member could give its data set the digest of another one as its name.
     if SHA256_HEX.fullmatch(reference):
         return reference
     name, version = DataReference.parse(reference)
     stored = digests_named(owner, name, session)
     numbers = _numbers(stored, session) if _have_versions(session) else {}
+    if version and version not in numbers:
+        for digest in set(stored).difference(numbers.values()):
+            if _was_removed(digest, version, session):
+                return digest
     if not numbers:
         return stored[-1] if stored and version <= 1 else ""
     return numbers.get(version or max(numbers), "")
@@ -100,6 +105,15 @@ def _taken(header: DataSetHeader, holder: str, session: Session, remedy: str) ->
         )
     message = f"{about.owner} has another data set named {about.name}"
     return StateError(Reason.EXISTS, message, actual=holder, next_step=f"Use another name, or {remedy}.")
+
+
+def _was_removed(digest: str, version: int, session: Session) -> bool:
+    header = session.scalar(select(DataSetRow.header).filter_by(digest=digest))
+    if header is None:
+        return False
+    about = DataSetHeader.open(header).description
+    mark = removed_version(about.owner_identity, about.owner, about.name, version)
+    return mark.read(TopicTable(within(session)).newest(mark)) == digest
 
 
 def _have_versions(session: Session) -> bool:

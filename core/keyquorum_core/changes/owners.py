@@ -72,6 +72,7 @@ __all__ = [
     "open_owners",
     "releasing",
     "removal_id",
+    "removed_version",
     "replaced",
     "service_topic",
     "withdrawn",
@@ -98,6 +99,11 @@ def data_version(identity: PublicIdentity, owner: str, name: str, version: int) 
     Version 1 has no such entry while its name has only changes without versions.
     """
     return Topic("data-version", f"{owner}/{name}@{version}", identity)
+
+
+def removed_version(identity: PublicIdentity, owner: str, name: str, version: int) -> Topic[str]:
+    """Return the derived entry with the digest of a removed ``NAME@N``. It lets an interrupted removal be repeated."""
+    return Topic("removed-version", f"{owner}/{name}@{version}", identity)
 
 
 def service_topic(identity: PublicIdentity, owner: str, name: str) -> Topic[str]:
@@ -385,7 +391,7 @@ class DataSetValue(OwnerValue):
                 raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")
 
     def _version_entries(self, previous: DataSetValue | None, state: LedgerState) -> dict[Topic, str]:
-        """Check the numbers, and return the derived entries :func:`data_version` that change."""
+        """Check the numbers, and return the derived entries of the versions that change."""
         if state.roster is None or not state.roster.is_at_least(VERSIONS_SINCE):
             # Release 0.5 rejects such a change, and all custodians must judge alike.
             if self.last_version:
@@ -404,7 +410,11 @@ class DataSetValue(OwnerValue):
         if not self.last_version:
             return {}
         recorded = before if previous is not None and previous.last_version else {}
-        return {
+        removed: dict[Topic, str] = {
+            removed_version(self.identity, self.owner, self.name, number): before[number]
+            for number in sorted(before.keys() - after.keys())
+        }
+        return removed | {
             data_version(self.identity, self.owner, self.name, number): after.get(number, "")
             for number in sorted(before | after)
             if recorded.get(number) != after.get(number, "")

@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import struct
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from io import RawIOBase
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -105,6 +105,15 @@ class BodyCipher:
 
     def decrypt_segments(self, index: int, segments: Iterable[memoryview], out: memoryview) -> memoryview:
         """As :meth:`decrypt`, for the pieces of :func:`segments_of`. Each is used before the next one is asked for."""
+        return out[: sum(map(len, self._decrypt(index, segments, lambda done: out[done:])))]
+
+    def decrypt_in_turn(self, index: int, segments: Iterable[memoryview], out: memoryview) -> Iterator[memoryview]:
+        """Yields the plaintext of each segment at the start of ``out``, which needs room for only one."""
+        return self._decrypt(index, segments, lambda done: out)
+
+    def _decrypt(
+        self, index: int, segments: Iterable[memoryview], room_after: Callable[[int], memoryview]
+    ) -> Iterator[memoryview]:
         at, end, done = index * BLOCK_BYTES, min((index + 1) * BLOCK_BYTES, self._size), 0
         for piece in segments:
             if not 0 < len(piece) == min(SEGMENT_BYTES, end - at):
@@ -112,7 +121,7 @@ class BodyCipher:
             if at == 0:
                 _require_front(self._key, piece[:HEADER_BYTES])
             number, sealed = at // SEGMENT_BYTES, piece[0 if at else HEADER_BYTES :]
-            at, plain = at + len(piece), out[done : done + len(sealed) - _TAG]
+            at, plain = at + len(piece), room_after(done)[: len(sealed) - _TAG]
             nonce = self._segments.nonce(number, last=at == self._size)
             try:
                 self._segments.cipher.decrypt_into(nonce, sealed, None, plain)
@@ -121,9 +130,9 @@ class BodyCipher:
                 message = f"segment {number} of the artifact does not verify"
                 raise RefusedError(Reason.ARTIFACT, message, next_step="It was changed. Use another copy.") from None
             done += len(plain)
+            yield plain
         if not index * BLOCK_BYTES < at == end:
             raise _misfit(index)
-        return out[:done]
 
 
 def _misfit(index: int) -> RefusedError:

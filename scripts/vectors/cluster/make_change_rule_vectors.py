@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import replace
 from typing import Any
 
@@ -12,9 +13,10 @@ from keyquorum_core.changes.derived_entries import first_named, renamed
 from keyquorum_core.changes.rules import ledger_entry_of, name_of
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.errors import MalformedError
 from keyquorum_core.job.data_notice import DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster import peek_roster, sign_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
 from scripts.vectors.cluster.make_transfer_vectors import acceptance, transfer, waited
 from scripts.vectors.vector_files import NOW, b64, identity, write
@@ -244,13 +246,75 @@ def release_0_4() -> list[Row]:
     ]
 
 
+def versions() -> list[Row]:
+    """A name that release 0.5 has pushed gets further versions."""
+    roster = peek_roster(next(content for name, content, *_ in release_0_4() if name == "the oldest release 0.4"))
+    raised = replace(roster, version=4, previous=roster.digest, oldest_release="0.6")
+    grant = owners.ListedGrant("44" * 16, "carol", NOW, NOW + 60, "", ())
+    plain = owners.DataSetValue(**OF_CLINIC, name="model", digest=DATA, key_id="hr", grants=(grant,))
+    (one,), two = plain.versions, owners.ListedVersion(2, "02" * 32, "hr", content_tag="cc" * 32)
+    both = replace(plain.with_versions([one, two]), delegate=Delegate(name="bob", identity=BOB))
+    first, second = (owners.data_version(ALICE, "clinic", "model", number) for number in (1, 2))
+    gone = {number: owners.removed_version(ALICE, "clinic", "model", number) for number in (1, 2)}
+    replaced, rows, newest = owners.replaced(ALICE, "clinic", "model"), list[Row](), ""
+
+    def row(
+        name: str, value: owners.DataSetValue, expect: str, marks: dict[Topic, str] | None = None, **body: Any
+    ) -> None:
+        nonlocal newest
+        content = change(value.KIND, value.body() | body, "bob" if value.delegate else "alice", replaces=newest)
+        if expect == "ok":
+            newest = name_of(content).digest
+        rows.append((name, content, expect, {value.topic: value.digest} | (marks or {}) if expect == "ok" else {}))
+
+    row("a data set without versions", plain, "ok", {owners.granted(ALICE, DATA, "carol"): str(NOW)})
+    row("a second version under release 0.4", replace(both, delegate=None), "UNSUPPORTED")
+    rows.append(("the oldest release 0.6", sign_roster(raised, [identity("ann")]), "ok", {ROSTER: "4"}))
+    row("version 1 gets other data", replace(plain, digest=two.digest, grants=()), "STATE")
+    row("a removal that forgets version 1", replace(plain, digest="", key_id="", grants=()), "STATE")
+    row("a version above last_version", both, "MALFORMED", last_version=1)
+    row("two versions with one number", both, "MALFORMED", version=1)
+    row("two versions with one digest", both, "MALFORMED", digest=DATA)
+    moved = both.with_versions([replace(one, grants=()), replace(two, grants=(grant,))])
+    row("a member moves a grant to the new version", moved, "DELEGATION")
+    row(
+        "a member changes the key of an earlier version",
+        both.with_versions([replace(one, key_id="x"), two]),
+        "DELEGATION",
+    )
+    row("a member adds a version", both, "ok", {first: DATA, second: two.digest})
+    both = replace(both, delegate=None)
+    row("another identity has the newest version", both.with_versions([one, two], has_newest=False), "ok")
+    row(
+        "the newest version is removed",
+        both.with_versions([one]),
+        "ok",
+        {second: "", gone[2]: two.digest, replaced: ""},
+    )
+    row("a removed number is used again", both, "STATE")
+    ends = {first: "", gone[1]: DATA, replaced: "", owners.ended(ALICE, grant.id): ""}
+    row("all versions are removed", both.with_versions([]), "ok", ends)
+    third = {owners.data_version(ALICE, "clinic", "model", 3): DATA, replaced: ""}
+    row("removed data gets a new number", both.with_versions([owners.ListedVersion(3, DATA)]), "ok", third)
+    return rows
+
+
+def _leaf(content: bytes) -> bytes:
+    """Only a malicious coordinator enters a change that it cannot parse. It then names the topic of a valid one."""
+    try:
+        return ledger_entry_of(content, NOW).to_bytes()
+    except MalformedError:
+        valid = ledger_entry_of(owned(owners.DataSetValue(**OF_CLINIC, name="model", digest=DATA)), NOW)
+        return replace(valid, content_sha256=hashlib.sha256(content).hexdigest()).to_bytes()
+
+
 def main() -> None:
-    rows = *documents(), *teams(), *small_ciphertexts(), *decisions(), *recoveries(), *release_0_4()
+    rows = *documents(), *teams(), *small_ciphertexts(), *decisions(), *recoveries(), *release_0_4(), *versions()
     vectors = [
         {
             "name": name,
             "expect": expect,
-            "leaf": b64(ledger_entry_of(content, NOW).to_bytes()),
+            "leaf": b64(_leaf(content)),
             "envelope": b64(content),
             "means": {topic.tag: means for topic, means in marks.items()},
         }

@@ -108,6 +108,17 @@ def test_prepared_data_runs_where_policies_demand_it_and_nothing_else_does(
         submitted = client.submit(job, provenance=[statement], **changes)
         assert client.result(submitted.id).files["result.json"]
 
+        labels = {"key": running.key, "classification": "research"}
+        client.data_push(again, name="prepared-cohort", **labels)
+        client.data_push(source, name="raw-cohort", **labels)
+        submitted = client.submit(job, data={"prepared-cohort@1": "/data/cohort"}, **changes)
+        assert client.result(submitted.id).files["result.json"]
+        with pytest.raises(KeyquorumError, match=r"own\.prepared"):
+            client.result(client.submit(job, data={"prepared-cohort": "/data/a", "raw-cohort": "/data/b"}, **changes))
+        statement.rename(f"{source}.provenance.json")
+        with pytest.raises(KeyquorumError, match="is about another file"):
+            client.data_push(source, name="disguised-cohort", **labels)
+
     back = tmp_path / "back.csv"
     status, undone = command(running, "detokenize", out, back, "--mapping", mapping, "--column", "patient")
     assert status == 0, undone

@@ -24,6 +24,11 @@ def test_the_cluster_goes_on(data):
     live(data.folder, "use")
 
 
+@pytest.mark.release_check
+def test_it_gets_versions_of_data_sets_when_its_minimum_version_is_raised(data):
+    live(data.folder, "raise_the_minimum_version", "use")
+
+
 def test_its_backup_restores_completely(data):
     live(data.folder, "restore_the_coordinator", "use")
 

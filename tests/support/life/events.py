@@ -88,10 +88,22 @@ def rotate_and_let_a_year_pass(site):
             things.renew_all(site)
 
 
+def raise_the_minimum_version(site):
+    """Afterwards, a data set that an earlier release has pushed is version 1 of its name."""
+    site.serve_all()
+    site.apply(oldest_release=0.6)
+    alice, file = site.client("alice"), site.scratch / "next"
+    file.write_text("next")
+    things.expect(alice.data_push(file, name="counted", new_version=True).version, 2)
+    things.expect(things.pulled(site, alice, "counted@1"), things.COHORT)
+    alice.data_remove("counted@2")
+
+
 EVENTS = {
     each.__name__: each
     for each in (
         restart,
+        raise_the_minimum_version,
         back_up_the_coordinator,
         restore_the_coordinator,
         miss_the_data_sets,

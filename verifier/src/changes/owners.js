@@ -102,7 +102,7 @@ function versionsOf(body) {
   return { entries, versions, highest, isNumbered: Boolean(body.last_version) };
 }
 
-/** Checks the numbers, and returns the marks `data-version` that change. */
+/** Checks the numbers, and returns the marks of the versions that change. */
 function versionMarks(state, topic, owner, before, after) {
   if (!state.roster || !isAtLeast(state.roster, "0.6")) {
     need(!after.isNumbered, "UNSUPPORTED", "versions of data sets need the oldest release 0.6");
@@ -114,9 +114,11 @@ function versionMarks(state, topic, owner, before, after) {
   // A member could give NAME@N to other data.
   need([...now].every(([number, digest]) => number > used || was.get(number) === digest), "STATE", "a number is used again");
   if (!after.isNumbered) return [];
-  return [...new Set([...was.keys(), ...now.keys()])]
+  const removed = [...was].filter(([number]) => !now.has(number));
+  const changed = [...new Set([...was.keys(), ...now.keys()])]
     .filter((number) => !before?.isNumbered || was.get(number) !== now.get(number))
     .map((number) => mark("data-version", `${topic}@${number}`, owner, now.get(number) ?? ""));
+  return [...changed, ...removed.map(([number, digest]) => mark("removed-version", `${topic}@${number}`, owner, digest))];
 }
 
 function dataSet(change, state) {

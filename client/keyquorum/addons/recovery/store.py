@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import hashlib
 import io
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Container, Iterable, Sequence
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO, Final, cast
 
@@ -26,7 +27,7 @@ from keyquorum_core.datasets.review import is_held, read_start
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job import candidates
-from keyquorum_core.job.artifact import DecryptingReader, binding
+from keyquorum_core.job.artifact import DecryptingReader, binding, plaintext_size
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_core.job.manifest import ResultStatement, open_result
 from keyquorum_core.recovery.combining import Keys
@@ -49,7 +50,7 @@ def locked_in_store(store: Path, owner: LoadedKeys) -> tuple[list[Locked], dict[
     if not (store / PREFIX).is_dir() and (store / _ARTIFACTS).is_dir():
         store /= _ARTIFACTS
     locked: dict[str, Locked] = {}
-    damaged = {}
+    damaged, versions = {}, Counter[str]()
     for name, *earlier in _newest_records(store):
         try:
             record = _most_advanced(store, name, earlier)
@@ -57,12 +58,22 @@ def locked_in_store(store: Path, owner: LoadedKeys) -> tuple[list[Locked], dict[
                 entry = _job(store, name.id, record, owner)
             else:
                 entry = _data_set(store, record, owner.name, taken=locked)
+                if entry is not None and _rows(record, "data_sets")[0].get("name") != entry.source:
+                    versions[entry.stored_as] += 1
         except KeyquorumError as error:
             damaged[name.path] = error
             continue
         if entry is not None:
             locked[entry.name.casefold()] = entry
-    return list(locked.values()), damaged
+    return _with_versions_apart(list(locked.values()), versions), damaged
+
+
+def _with_versions_apart(locked: list[Locked], versions: Counter[str]) -> list[Locked]:
+    """Only the ledger knows which version is the newest. So none of several gets the bare name."""
+    return [
+        replace(entry, name=f"{entry.name}.{entry.source[:16]}") if versions[entry.name] > 1 else entry
+        for entry in locked
+    ]
 
 
 def _newest_records(store: Path) -> list[list[RecordName]]:
@@ -127,7 +138,7 @@ def _data_set(store: Path, record: StoreRecord, owner: str, taken: Container[str
         body = _Joined(_blocks(store, header))
         with closing(plain_blocks(key, body, about)) as blocks:
             if about.layout == "folder":
-                write_folder(PlainPieces(blocks, lambda _: None), out)
+                write_folder(PlainPieces(blocks), out, plaintext_size(about.body_size))
             else:
                 with place(out.parent, out.name, executable=False) as file:
                     file.writelines(blocks)

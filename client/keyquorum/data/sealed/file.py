@@ -118,7 +118,7 @@ def decrypt_sealed(
             raise StateError(Reason.EXISTS, f"{target} already exists", next_step="Move or rename it first.")
         try:
             with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.", suffix=".partial") as folder:
-                write_folder(plain, Path(folder, "data"))
+                write_folder(plain, Path(folder, "data"), total)
                 publish(Path(folder, "data"), target, move="rename")
         except OSError as error:
             raise UnavailableError(Reason.STORAGE, f"{target} can't be written", actual=error.strerror) from None

@@ -184,7 +184,7 @@ class JobSettings:
     image: Annotated[str, path_text(), ARGUMENT] = ""
     """A container image in place of packages: an OCI archive or layout, the output of ``docker save``, or
     ``REGISTRY/NAME@sha256:…`` in a public registry."""
-    public_sources: Annotated[tuple[str, ...], PUBLIC_SOURCES] = ()
+    public_sources: Annotated[tuple[str, ...], PUBLIC_SOURCES, ARGUMENT] = ()
     """Indexes and registries, such as ``https://pypi.org/simple``. The worker [downloads what they
     offer](../guides/owner/software.md#use-public-sources), so its host learns which of their packages you use."""
     include: Annotated[tuple[str, ...], PATTERNS, ARGUMENT] = ()
