@@ -9,6 +9,7 @@ from pathlib import Path
 from keyquorum.jobs.folders.attachments.image import read_image
 from keyquorum.jobs.folders.attachments.packages import locked_requirements
 from keyquorum.jobs.folders.attachments.pip_sources import PipSources
+from keyquorum.jobs.folders.attachments.uv_project import installs_something
 from keyquorum.jobs.folders.attachments.registry import image_from
 from keyquorum.jobs.folders.settings import read_settings
 from keyquorum.jobs.outcomes.diagnosis import crash_in
@@ -74,6 +75,7 @@ JOB_ENVIRONMENT = (
     Target("private-part", _private_part, lambda: [each["private"] for each in _private_vectors()]),
     Target("job-toml", _as_file("job.toml", read_settings), lambda: [SETTINGS]),
     Target("lock-file", lambda data: locked_requirements(data, "lock"), lambda: [LOCK]),
+    Target("pyproject", _as_file("pyproject.toml", installs_something), lambda: [b"[project]\n[build-system]\n"]),
     Target("crash-report", crash_in, lambda: [CRASH]),
     Target("pip-config", _pip_settings, lambda: [PIP_CONFIG]),
     Target("job-secrets", lambda data: read_secrets(data, ["A"]), lambda: [write_secrets({"A": Secret(b"1", True)})]),

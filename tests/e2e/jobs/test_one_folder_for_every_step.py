@@ -1,8 +1,11 @@
 """``job submit`` runs the commands of one uv project, and says why they fail."""
 
 import ctypes
+import os
 import re
 import socket
+import subprocess
+import sys
 import traceback
 
 import pytest
@@ -68,3 +71,17 @@ def test_an_executor_names_the_cause_too(running):
         assert "[egress]" in "".join(traceback.format_exception(error))
         with pytest.raises(KeyquorumError, match=r"Segmentation fault in .*every_step\.py, line \d+, in <lambda>"):
             pool.submit(lambda: ctypes.string_at(0)).result(90)
+
+
+def test_the_traceback_of_a_script_has_its_own_lines(running, tmp_path):
+    script = """import keyquorum
+def price():
+    return 1 / 0
+with keyquorum.connect() as client, client.executor(key=KEY, classification="research", regions="eu") as pool:
+    print(*pool.submit(price).exception(90).__notes__)
+""".replace("KEY", repr(running.key))
+    passphrase = running.layout.owner_passphrase.read_text().strip()
+    variables = os.environ | {"KEYQUORUM_PROFILE": str(running.layout.profile), "KEYQUORUM_PASSPHRASE": passphrase}
+    command = [sys.executable, write(tmp_path, {"script.py": script}) / "script.py"]
+    done = subprocess.run(command, env=variables, check=True, stdout=subprocess.PIPE, text=True, timeout=120)
+    assert "line 3, in price\n    return 1 / 0\n" in done.stdout
