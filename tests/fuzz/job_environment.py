@@ -9,8 +9,8 @@ from pathlib import Path
 from keyquorum.jobs.folders.attachments.image import read_image
 from keyquorum.jobs.folders.attachments.packages import locked_requirements
 from keyquorum.jobs.folders.attachments.pip_sources import PipSources
-from keyquorum.jobs.folders.attachments.uv_project import installs_something
 from keyquorum.jobs.folders.attachments.registry import image_from
+from keyquorum.jobs.folders.attachments.uv_project import installs_something
 from keyquorum.jobs.folders.settings import read_settings
 from keyquorum.jobs.outcomes.diagnosis import crash_in
 from keyquorum_core.datasets.software import SoftwareItem, SoftwareItems, read_block_list, write_block_list
