@@ -78,7 +78,7 @@ mutants: $(STAMP)
 # The figures of docs/performance.md. It needs root, and a machine with nothing else to do.
 bench: $(STAMP)
 	scripts/system_packages.sh wg:wireguard-tools
-	scripts/interop_programs.sh vault age dask minio mc
+	scripts/interop_programs.sh vault age dask minio mc torchrun
 	$(BIN)/python -m benchmarks
 
 # The commands beside their peers, in a few minutes.

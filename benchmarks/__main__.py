@@ -42,6 +42,7 @@ from benchmarks import (
     small_secrets,
     software,
     tunnel,
+    weights,
 )
 from benchmarks.peers import executor
 from benchmarks.peers import table as peers
@@ -77,6 +78,7 @@ PUBLISHED: dict[str, Part] = {
     "streaming-s3": partial(streaming.measure, s3=True),
     "streaming-link": streaming.measure_link,
     "outputs": outputs.measure,
+    "weights": weights.measure,
     "data-store": data_store.measure,
     "ceremonies": ceremonies.measure,
     "changes": changes.measure,

@@ -27,6 +27,7 @@ programs() {
     provide pypi    "prefect==3.10.0"                                      "prefect"                                       "orchestrators"
     provide pypi    "dagster==1.13.35"                                     "dagster"                                       "orchestrators"
     provide pypi    "apache-airflow==3.4.1"                                "airflow"                                       "orchestrators"
+    provide pypi    "tensorizer==2.12.1 torch numpy"                       "torchrun"                                      "the weights' benchmark"
     provide pypi    "distributed==2027.1.0 numpy pandas"                  "dask"                                          "the executor's benchmark"
 }
 

@@ -17,7 +17,7 @@ from keyquorum_gpu_worker.cluster.heartbeat import GATHER_SECONDS
 from keyquorum_gpu_worker.cluster.key_release import too_slow
 from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
-from keyquorum_gpu_worker.data.download import cache_of
+from keyquorum_gpu_worker.data.block_cache import cache_of
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.jobs.attempt.context import JobInterruptedError
 from keyquorum_gpu_worker.jobs.environment.checks import (

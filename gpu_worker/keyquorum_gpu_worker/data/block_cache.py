@@ -13,9 +13,16 @@ import shutil
 import threading
 from collections import OrderedDict
 from collections.abc import Collection, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
+from functools import cache
 from pathlib import Path
 from typing import Final
+
+from keyquorum_core.encoding.streams import fill
+from keyquorum_core.job.artifact import SEGMENT_BYTES
+from keyquorum_gpu_worker.config import WorkerConfig
+from keyquorum_runtime.disk.uncached import write_uncached
 
 _BLOCK: Final = re.compile(r"[0-9a-f]{64}\.block")
 _DATA_SET: Final = re.compile(r"([0-9a-f]{64})-([0-9a-f]{64}\.block)")  # an empty file that names the first block
@@ -37,6 +44,9 @@ class BlockCache:
         self._id = os.urandom(16)
         self._sizes: OrderedDict[str, int] = OrderedDict()
         self._used = 0
+        self._writer = ThreadPoolExecutor(1, "block-cache")
+        self._waiting: set[Future[None]] = set()
+        self._of_thread = threading.local()
 
     def data_sets(self) -> list[str]:
         """The digests of recent data sets whose first block is still here. That block is evicted first."""
@@ -56,7 +66,8 @@ class BlockCache:
                 old.unlink()
 
     def digests(self) -> set[bytes]:
-        """The blocks that are here now."""
+        """The blocks that are here, after those that are on their way have arrived."""
+        wait(self._waiting.copy())
         with suppress(OSError):
             return {bytes.fromhex(name[:64]) for name in os.listdir(self._folder) if _BLOCK.fullmatch(name)}
         return set()
@@ -68,7 +79,36 @@ class BlockCache:
             return file.read(size) or b""
         return b""
 
-    def put(self, digest: bytes, data: bytes | memoryview, needed: Collection[bytes]) -> None:
+    def segments(self, digest: bytes, size: int) -> Iterator[memoryview]:
+        """As :meth:`get`, in segments. Each is valid until this thread asks for another."""
+        if not hasattr(self._of_thread, "segment"):
+            self._of_thread.segment = memoryview(bytearray(SEGMENT_BYTES))
+        segment: memoryview = self._of_thread.segment
+        with suppress(OSError), open(self._folder / _name(digest), "rb", buffering=0, opener=_open) as file:
+            os.utime(file.fileno())
+            while count := fill(file, segment[:size]):
+                size -= count
+                yield segment[:count]
+
+    def takes_more(self, backlog: int) -> bool:
+        """Whether there is a cache, and fewer than ``backlog`` blocks wait for its disk."""
+        return self._limit > 0 and len(self._waiting) < backlog
+
+    def put_later(self, digest: bytes, data: bytes | memoryview, needed: Collection[bytes], backlog: int) -> None:
+        """As :meth:`put`, in another thread, so that no job waits for the disk. ``data`` must not change.
+
+        Blocks go past the kernel's cache, which takes almost no CPU time. If half of ``backlog`` wait, that cache helps
+        the disk to catch up."""
+
+        def write() -> None:
+            self.put(digest, data, needed, uncached=2 * len(self._waiting) <= backlog)
+
+        self._waiting.add(writing := self._writer.submit(write))
+        writing.add_done_callback(self._waiting.discard)
+
+    def put(
+        self, digest: bytes, data: bytes | memoryview, needed: Collection[bytes], *, uncached: bool = False
+    ) -> None:
         """Keep a block, unless one of ``needed`` would have to be evicted for it.
 
         So a data set that is larger than the cache keeps its first blocks, instead of evicting each before its use."""
@@ -80,7 +120,7 @@ class BlockCache:
                 self._sizes[name] = len(data)
                 self._used += len(data)
                 with open(self._folder / name, "xb", opener=_open) as file:
-                    file.write(data)
+                    write_uncached(file, data) if uncached else file.write(data)
 
     def _recent(self) -> list[re.Match[str]]:
         return list(filter(None, map(_DATA_SET.fullmatch, os.listdir(self._folder / "data-sets"))))
@@ -118,6 +158,14 @@ class BlockCache:
         self._used -= self._sizes.pop(name, 0)
         with suppress(OSError):
             (self._folder / name).unlink()
+
+
+_cache_in = cache(BlockCache)
+
+
+def cache_of(config: WorkerConfig) -> BlockCache:
+    """The cache that all jobs of this process share."""
+    return _cache_in(config.cache, config.cache_mib << 20)
 
 
 def _name(digest: bytes) -> str:

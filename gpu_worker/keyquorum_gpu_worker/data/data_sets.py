@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -13,11 +12,10 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.outputs import InheritedLimits, inherit_limits
 from keyquorum_core.datasets.parts import DataInput, DataSetParts, SameKeys, inputs_digest, job_inputs
 from keyquorum_core.datasets.review import Reviewer
-from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.cluster.documents import JobDocuments
-from keyquorum_gpu_worker.data.download import read_body
+from keyquorum_gpu_worker.data.download import load_data_set
 from keyquorum_gpu_worker.data.streaming.mounting import mount_data_set
 from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
 from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs
@@ -28,8 +26,8 @@ from keyquorum_gpu_worker.sandbox.runner import JobRun
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_protos.v1.sealing_pb2_grpc import SealingStub
+from keyquorum_runtime.blocks.transfer import CONNECTIONS
 from keyquorum_runtime.caller.transfer import Waits
-from keyquorum_runtime.disk.data_sets import decrypt_body
 from keyquorum_runtime.rpc.unverified import to_verify
 
 
@@ -191,14 +189,16 @@ class JobData:
                     failed=failed,
                 )
                 continue
-            room = room_for_files(folder, manifest)
-            write = partial(_write, parts.key(number), header.description.layout, target, user, room)
-            await read_body(
+            await load_data_set(
                 self._with.link,
                 self._with.link.config,
                 documents.job_id,
                 header,
-                write,
+                parts.key(number),
+                target,
+                threads=max(CONNECTIONS, manifest.resources.cpus),
+                user=user,
+                room=room_for_files(folder, manifest),
                 until=manifest.not_after,
                 waits=waits,
             )
@@ -270,13 +270,3 @@ def _reviewers(grants: Sequence[Grant], headers: Sequence[DataSetHeader]) -> tup
             if found.setdefault(reviewer.name, reviewer) != reviewer:
                 raise RefusedError(Reason.GRANT, f"the grants of {reviewer.name} name different keys for the review")
     return tuple(found.values())
-
-
-def _write(key: bytes, layout: str, target: Path, user: int | None, room: int, body: ByteSource) -> None:
-    decrypt_body(key, layout, body, target, room=room)
-    if user is not None:
-        for folder, _, names in os.walk(target, topdown=False):
-            for name in names:
-                os.chown(os.path.join(folder, name), user, user)
-            os.chown(folder, user, user)
-        os.chown(target, user, user)

@@ -1,109 +1,167 @@
-"""Downloads the body of a data set in parallel, while a thread reads it in order."""
+"""Decrypts a stored data set into a file or folder. Each thread takes its blocks straight into their files."""
 
 from __future__ import annotations
 
 import asyncio
-import io
-from collections import deque
-from collections.abc import Callable, Coroutine
-from functools import cache, partial
-from typing import Any
+import os
+from collections.abc import Awaitable, Callable, Iterator
+from itertools import zip_longest
+from pathlib import Path
+from typing import Final, Protocol
 
+from keyquorum_core.datasets.body import BodyCipher, plaintext_before
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.job.artifact import SEGMENT_BYTES
 from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
-from keyquorum_gpu_worker.cluster.transfer import patient
 from keyquorum_gpu_worker.config import WorkerConfig
-from keyquorum_gpu_worker.data.block_cache import BlockCache
-from keyquorum_runtime.blocks.transfer import CONNECTIONS, BlockTransfer
+from keyquorum_gpu_worker.data.verified_blocks import UseOfSegments, VerifiedBlocks
+from keyquorum_gpu_worker.keys import wipe
 from keyquorum_runtime.caller.transfer import Waits
+from keyquorum_runtime.disk.data_sets import DataSetFiles, PlainPieces
 
-_cache_in = cache(BlockCache)
-
-
-def cache_of(config: WorkerConfig) -> BlockCache:
-    """The cache that all jobs of this process share."""
-    return _cache_in(config.cache, config.cache_mib << 20)
+_MOST_CONNECTIONS: Final = 32  # a coordinator's own listener takes 48
+_REGIONS: Final = 8
 
 
-async def read_body[T](
+class BlockSource(Protocol):
+    """The methods of :class:`VerifiedBlocks` that a decryption needs."""
+
+    async def use[T](self, index: int, use: UseOfSegments[T]) -> T: ...
+    async def for_each(self, count: int, work: Callable[[int], Awaitable[None]]) -> None: ...
+    async def in_thread[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T: ...
+
+
+async def load_data_set(
     link: CoordinatorLink,
     config: WorkerConfig,
     job_id: str,
     header: DataSetHeader,
-    consume: Callable[[ByteSource], T],
+    key: bytes,
+    target: Path,
     *,
+    threads: int,
+    user: int | None = None,
+    room: int | None = None,
     until: float,
     waits: Waits,
-    ahead: int = CONNECTIONS,
-) -> T:
-    """Run ``consume`` in a thread, on the body that ``header`` names. It gets only verified blocks.
+) -> None:
+    """Create ``target`` for ``user``. No program may read it before this has returned, and after an error the caller
+    must delete it. No thread writes to it afterwards, also after a cancellation.
 
-    Raises its errors, ``DIGEST`` or ``NOT_FOUND`` if the store has changed or lost a block, and the last error if the
-    store is away until the unix time ``until``. The thread has ended when this returns, also after a cancellation.
-    """
-    kept = cache_of(config)
-    async with BlockTransfer(link, header, partial(patient, until), waits, job_id=job_id) as transfer:
-        layout, needed = transfer.layout, {transfer.root}
+    Raises the errors of :class:`VerifiedBlocks` and of :meth:`BodyDecryption.run`."""
+    about, connections = header.description, min(threads, _MOST_CONNECTIONS)
+    blocks = VerifiedBlocks(link, config, job_id, header, until=until, waits=waits, connections=connections)
+    decryption = BodyDecryption(blocks, key, about.body_size)
+    try:
+        async with blocks:
+            await blocks.open(whole=True)
+            await decryption.run(about.layout, target, user=user, room=room)
+    finally:
+        await asyncio.to_thread(decryption.wipe)
 
-        def cached(index: int, digest: bytes) -> bytes:
-            data = kept.get(digest, layout.size(index))
-            return data if layout.digest(index, data) == digest else b""
 
-        async def fetch(index: int, digest: bytes) -> bytes | memoryview:
-            data: bytes | memoryview = await transfer.in_thread(cached, index, digest)
-            if not data:
-                data = await transfer.read(index, digest)
-                await transfer.in_thread(kept.put, digest, data, needed)
-            return data
+class _WriteError(Exception):
+    """Carries an :class:`OSError` past the transfer, which would take it for a failure of the store, and repeat."""
 
-        digests = transfer.expect(await fetch(layout.count, transfer.root))
-        needed.update(digests)
-        await transfer.in_thread(kept.expect, header.digest, [*digests, transfer.root])
-        body = _Body(lambda index: fetch(index, digests[index]), len(digests), ahead)
-        reader = asyncio.ensure_future(asyncio.to_thread(consume, body))
+
+class _ListingContinuesError(Exception):
+    """A folder's listing is longer than the blocks that were read for it."""
+
+
+class BodyDecryption:
+    """Decrypts one body of ``size`` bytes. Besides the listing, it needs one segment of memory for each thread."""
+
+    def __init__(self, blocks: BlockSource, key: bytes, size: int) -> None:
+        self._blocks = blocks
+        self._cipher = BodyCipher(key, size)
+        self._segment_bytes = min(SEGMENT_BYTES, size)
+        self._buffers: list[bytearray] = []
+        self._idle: list[bytearray] = []
+
+    async def run(self, layout: str, target: Path, *, user: int | None, room: int | None) -> None:
+        """Raises ``ARTIFACT`` for a changed body, the errors of :meth:`DataSetFiles.of_folder`, and ``STORAGE``."""
         try:
-            return await asyncio.shield(reader)
+            await self._run(layout, target, user, room)
+        except (OSError, _WriteError) as error:
+            cause = error if isinstance(error, OSError) else error.args[0]
+            raise UnavailableError(
+                Reason.STORAGE,
+                "the decrypted data can't be written",
+                actual=cause.strerror,
+                next_step=f"Check the free space in {target.parent}.",
+            ) from None
+
+    def wipe(self) -> None:
+        """Overwrite the plaintext in memory. Call this when the threads have ended."""
+        for buffer in self._buffers:
+            wipe(buffer)
+
+    async def _run(self, layout: str, target: Path, user: int | None, room: int | None) -> None:
+        blocks, leading = self._blocks, list[memoryview]()
+        if layout == "folder":
+            files = await self._read_listing(leading, target, user, room)
+        else:
+            files = DataSetFiles.of_file(target, self._cipher.plaintext_size, user)
+        order = _spread(self._cipher.count)
+
+        async def place(number: int) -> None:
+            index = order[number]
+            if index < len(leading):
+                await blocks.in_thread(files.write_at, plaintext_before(index), leading[index])
+            else:
+                await blocks.use(index, lambda segments: self._write(files, index, segments))
+
+        await blocks.for_each(len(order), place)
+        await blocks.in_thread(files.finish)
+
+    async def _read_listing(
+        self, leading: list[memoryview], target: Path, user: int | None, room: int | None
+    ) -> DataSetFiles:
+        """Adds the plaintext of the first blocks to ``leading``. Names from a block count only after its digest."""
+        cipher = self._cipher
+
+        def pieces() -> Iterator[memoryview]:
+            yield from leading
+            if len(leading) < cipher.count:
+                raise _ListingContinuesError
+
+        while True:
+            further = range(len(leading), min(2 * len(leading) or 1, cipher.count))
+            leading += [await self._into_memory(index) for index in further]
+            try:
+                return await self._blocks.in_thread(
+                    DataSetFiles.of_folder, PlainPieces(pieces()), target, cipher.plaintext_size, user=user, room=room
+                )
+            except _ListingContinuesError:
+                continue
+
+    async def _into_memory(self, index: int) -> memoryview:
+        size = min(plaintext_before(index + 1), self._cipher.plaintext_size) - plaintext_before(index)
+        self._buffers.append(buffer := bytearray(size))
+        out = memoryview(buffer)
+        return await self._blocks.use(index, lambda segments: self._cipher.decrypt_segments(index, segments, out))
+
+    def _write(self, files: DataSetFiles, index: int, segments: Iterator[memoryview]) -> None:
+        try:
+            buffer = self._idle.pop()
+        except IndexError:
+            self._buffers.append(buffer := bytearray(self._segment_bytes))
+        position = plaintext_before(index)
+        try:
+            for plain in self._cipher.decrypt_in_turn(index, segments, memoryview(buffer)):
+                try:
+                    files.write_at(position, plain)
+                except OSError as error:
+                    raise _WriteError(error) from None
+                position += len(plain)
         finally:
-            await asyncio.gather(reader, *body.stop(), return_exceptions=True)
+            self._idle.append(buffer)
 
 
-class _Body(io.RawIOBase):
-    """A blocking stream over blocks that the event loop fetches in advance."""
-
-    def __init__(self, fetch: Callable[[int], Coroutine[Any, Any, bytes | memoryview]], count: int, most: int) -> None:
-        self._most = most
-        self._loop = asyncio.get_running_loop()
-        self._fetch = fetch
-        self._indices = iter(range(count))
-        self._ahead: deque[asyncio.Task[bytes | memoryview]] = deque()
-        self._stopped = False
-        self._left = memoryview(b"")
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        if not self._left:
-            self._left = memoryview(asyncio.run_coroutine_threadsafe(self._next(), self._loop).result())
-        count = min(len(buffer), len(self._left))
-        buffer[:count], self._left = self._left[:count], self._left[count:]
-        return count
-
-    async def _next(self) -> bytes | memoryview:
-        if self._stopped:
-            raise UnavailableError(Reason.UNAVAILABLE, "the download was stopped")
-        while len(self._ahead) < self._most and (index := next(self._indices, None)) is not None:
-            self._ahead.append(asyncio.create_task(self._fetch(index)))
-        if not self._ahead:
-            return b""
-        await self._ahead[0]
-        return self._ahead.popleft().result()
-
-    def stop(self) -> list[asyncio.Task[bytes | memoryview]]:
-        """Make the reader fail at its next block. Returns the cancelled tasks."""
-        self._stopped = True
-        for task in self._ahead:
-            task.cancel()
-        return list(self._ahead)
+def _spread(count: int) -> list[int]:
+    """The blocks in an order that alternates between distant ones, because only one thread can write to a file at a
+    time."""
+    step = -(-count // min(_REGIONS, 2 * (os.process_cpu_count() or 1)))
+    regions = (range(start, min(start + step, count)) for start in range(0, count, step))
+    return [index for turn in zip_longest(*regions) for index in turn if index is not None]

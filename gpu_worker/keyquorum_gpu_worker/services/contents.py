@@ -7,7 +7,6 @@ import io
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 from keyquorum_core.datasets.parts import DataSetParts
@@ -20,13 +19,12 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.private import reveal
 from keyquorum_core.job.service import MAX_BUNDLE, PACKAGES_MOUNT
 from keyquorum_core.release.job_binding import JobBinding
-from keyquorum_gpu_worker.data.download import read_body
+from keyquorum_gpu_worker.data.download import load_data_set
 from keyquorum_gpu_worker.data.streaming.mounting import mount_data_set
 from keyquorum_gpu_worker.jobs.environment.items import fetch_items
 from keyquorum_gpu_worker.sandbox import fuse
 from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_gpu_worker.services.settings import FileAccess, Placement
-from keyquorum_runtime.disk.data_sets import decrypt_body
 from keyquorum_runtime.system.logs import logger
 
 
@@ -113,15 +111,16 @@ async def write_files(
                     failed=failed,
                 )
                 continue
-            await read_body(
+            await load_data_set(
                 leasing.link,
                 leasing.config,
                 leasing.binding.job_id,
                 header,
-                partial(decrypt_body, parts.key(number), header.description.layout, target=target),
+                parts.key(number),
+                target,
+                threads=os.process_cpu_count() or 1,
                 until=manifest.not_after,
                 waits=_wait,
-                ahead=2,
             )
         _hand_over(target, each.access)
     os.chmod(top, 0o755)  # noqa: S103 - each file has its own mode

@@ -1,22 +1,24 @@
-"""Decrypts the body of a data set into a file or folder. Owners and workers use it."""
+"""Writes the plaintext of a data set into its files. Owners and workers use it."""
 
 from __future__ import annotations
 
 import operator
 import os
+import threading
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
-from io import FileIO, RawIOBase
-from itertools import takewhile
+from contextlib import nullcontext
+from io import RawIOBase
+from itertools import accumulate, takewhile
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Self
 
-from keyquorum_core.datasets.body import BODY_BINDING, CommittedBody
 from keyquorum_core.datasets.listing import ListedFile, read_listing
-from keyquorum_core.encoding.streams import ByteSource, write_all
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
-from keyquorum_core.job.artifact import DecryptingReader, decrypt_stream
 
 _PAGE: Final = 4096
+_WRITE: Final = os.O_WRONLY | os.O_CREAT | getattr(os, "O_BINARY", 0)
+_MANY_FILES: Final = 8
 
 
 class PlainPieces(RawIOBase):
@@ -41,59 +43,105 @@ class PlainPieces(RawIOBase):
         buffer[:count], self._ready = piece[:count], piece[count:]
         return count
 
-
-def write_folder(plain: PlainPieces, target: Path) -> None:
-    """Create ``target`` from the plaintext of a folder. Raises ``BUNDLE`` and :class:`OSError`."""
-    _unpack(plain, target, _listing(plain, None))
+    def tell(self) -> int:
+        return self._done - len(self._ready)
 
 
-def decrypt_body(
-    key: bytes,
-    layout: str,
-    body: ByteSource,
-    target: Path,
-    progress: Callable[[int], None] | None = None,
-    *,
-    room: int | None = None,
-) -> None:
-    """Create ``target``, which only this user can read. After an error, the caller must delete it.
+class DataSetFiles:
+    """The files of a data set, which only their owner can read. Every method raises :class:`OSError`.
 
-    A folder that would take more than ``room`` bytes is refused before its first file is made.
+    ``start`` is the position of the first file's bytes in the plaintext. Names are relative to ``prefix``."""
 
-    Raises ``ARTIFACT`` for a changed body, ``BUNDLE`` for a bad listing, and ``STORAGE``.
-    """
-    try:
-        body = CommittedBody(key, body)
-        if layout == "folder":
-            with DecryptingReader(key, body, BODY_BINDING, progress=progress) as reader:
-                _unpack(reader, target, _listing(reader, room))
-        else:
-            with _create(target, 0o600) as out:
-                decrypt_stream(key, body, out, BODY_BINDING, progress=progress)
-    except OSError as error:
-        raise UnavailableError(
-            Reason.STORAGE,
-            "the decrypted data can't be written",
-            actual=error.strerror,
-            next_step=f"Check the free space in {target.parent}.",
-        ) from None
+    def __init__(self, prefix: str, entries: list[ListedFile], start: int, user: int | None) -> None:
+        self._prefix = prefix
+        self._user = user
+        self._with_bytes = [entry for entry in entries if entry.size]
+        self._without_bytes = [entry for entry in entries if not entry.size]
+        self._starts = list(accumulate((entry.size for entry in self._with_bytes), initial=start))
+        self._small_files = threading.Lock()
+
+    @classmethod
+    def of_file(cls, target: Path, size: int, user: int | None) -> Self:
+        """A data set that is the single file ``target``."""
+        return cls(f"{target.parent}/", [ListedFile(target.name, size)], 0, user)
+
+    @classmethod
+    def of_folder(
+        cls, plain: PlainPieces, target: Path, size: int, *, user: int | None = None, room: int | None = None
+    ) -> Self:
+        """Read the listing at the start of ``size`` bytes of plaintext, and create ``target`` with its folders.
+
+        Raises ``BUNDLE`` for a bad listing, and ``STORAGE`` if the files would take more than ``room`` bytes."""
+        entries, folders = _read_entries(plain, room)
+        files = cls(f"{target}/", entries, plain.tell(), user)
+        if files._starts[-1] != size:
+            raise MalformedError(Reason.BUNDLE, "the sealed folder ends in a file, or has data after its last file")
+        for folder in (target, *(target / name for name in folders)):
+            folder.mkdir(0o700 if folder is target else 0o777)
+            if user is not None:
+                os.chown(folder, user, user)
+        return files
+
+    def write_at(self, position: int, plain: memoryview, *, once: bool = False) -> None:
+        """Write the plaintext from this position on, except for the listing. Threads may do that in any order.
+
+        ``once`` promises that each piece comes once and in order. Then a name that exists is refused, as happens on a
+        file system that ignores case."""
+        starts, end = self._starts, position + len(plain)
+        numbers = range(max(0, bisect_right(starts, position) - 1), bisect_right(starts, end - 1))
+        # Threads that make many short system calls would spend their time on passing the interpreter's lock around.
+        with self._small_files if len(numbers) > _MANY_FILES else nullcontext():
+            for number in numbers:
+                first, last = max(position, starts[number]), min(end, starts[number + 1])
+                piece = plain[first - position : last - position]
+                self._write(self._with_bytes[number], first - starts[number], piece, once=once)
+
+    def finish(self) -> None:
+        """Create the empty files and the links."""
+        for entry in self._without_bytes:
+            if entry.same_as:
+                os.link(self._prefix + entry.same_as, self._prefix + entry.name)
+            else:
+                self._write(entry, 0, memoryview(b""), once=True)
+
+    def _write(self, entry: ListedFile, offset: int, piece: memoryview, *, once: bool) -> None:
+        flags = _WRITE | (os.O_EXCL if once and not offset else 0)
+        descriptor = os.open(self._prefix + entry.name, flags, 0o700 if entry.executable else 0o600)
+        try:
+            if offset:
+                os.lseek(descriptor, offset, os.SEEK_SET)
+            elif self._user is not None:
+                os.fchown(descriptor, self._user, self._user)
+            while piece:
+                piece = piece[os.write(descriptor, piece) :]
+        finally:
+            os.close(descriptor)
 
 
-def _create(path: Path, mode: int) -> FileIO:
-    return FileIO(path, "x", opener=lambda name, flags: os.open(name, flags, mode))
+def write_folder(plain: PlainPieces, target: Path, size: int) -> None:
+    """Create ``target`` from the ``size`` bytes of a folder's plaintext. Raises ``BUNDLE`` and :class:`OSError`."""
+    files = DataSetFiles.of_folder(plain, target, size)
+    while piece := plain.read_segment():
+        files.write_at(plain.tell() - len(piece), piece, once=True)
+    files.finish()
 
 
-def _listing(reader: ByteSource, room: int | None) -> list[ListedFile]:
-    """The entries. In a body, each takes a few bytes. In memory and in a file system, each takes up to a page, and so
-    does each of its folders. So a small body could otherwise exhaust a worker."""
+def _read_entries(plain: PlainPieces, room: int | None) -> tuple[list[ListedFile], list[str]]:
+    """The entries, and the folders that they need, each after its parent.
+
+    In a body, an entry takes a few bytes. In memory and in a file system, it takes up to a page, and so does each of
+    its folders. So a small body could otherwise exhaust a worker."""
     entries: list[ListedFile] = []
+    folders: list[str] = []
     before: list[str] = []
-    needed = 0
-    for entry in read_listing(reader):
-        folders = entry.name.split("/")[:-1]
-        known = sum(1 for _ in takewhile(bool, map(operator.eq, before, folders)))
-        needed += _PAGE * (len(folders) - known + max(1, -(-entry.size // _PAGE)))
-        if room is not None and needed > room:
+    pages = 0
+    for entry in read_listing(plain):
+        parents = entry.name.split("/")[:-1]
+        if parents != before:
+            known = sum(1 for _ in takewhile(bool, map(operator.eq, before, parents)))
+            folders += ("/".join(parents[: depth + 1]) for depth in range(known, len(parents)))
+        pages += max(1, -(-entry.size // _PAGE))
+        if room is not None and _PAGE * (pages + len(folders)) > room:
             raise UnavailableError(
                 Reason.STORAGE,
                 "the scratch folder is too small for the files of a data set",
@@ -101,27 +149,5 @@ def _listing(reader: ByteSource, room: int | None) -> list[ListedFile]:
                 next_step="Put small files into archives, or give the worker more memory.",
             )
         entries.append(entry)
-        before = folders
-    return entries
-
-
-def _unpack(reader: DecryptingReader | PlainPieces, target: Path, entries: list[ListedFile]) -> None:
-    target.mkdir(mode=0o700)
-    ready = memoryview(b"")
-    for entry in entries:
-        path, same = target / entry.name, target / entry.same_as
-        path.parent.mkdir(parents=True, exist_ok=True)
-        if entry.same_as:
-            os.link(same, path)
-            continue
-        with _create(path, 0o700 if entry.executable else 0o600) as out:
-            left = entry.size
-            while left:
-                ready = ready or reader.read_segment()
-                if not ready:
-                    raise MalformedError(Reason.BUNDLE, "the sealed folder ends in a file")
-                piece, ready = ready[:left], ready[left:]
-                write_all(out, piece)
-                left -= len(piece)
-    if ready or reader.read_segment():
-        raise MalformedError(Reason.BUNDLE, "the sealed folder has data after its last file")
+        before = parents
+    return entries, folders

@@ -16,8 +16,8 @@ from keyquorum_core.datasets.listing import ListedFile, encode_listing
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import HEADER_BYTES, Segments, decrypt_stream, encrypt_stream
-from keyquorum_runtime.disk.data_sets import decrypt_body
 from tests.support.ceremonies import refused
+from tests.support.samples.bodies import decrypt_body
 from tests.support.samples.signed_vectors import load
 
 SHOWN, USED = b"1" * 32, b"2" * 32

@@ -25,8 +25,8 @@ from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.data.block_cache import BlockCache
-from keyquorum_gpu_worker.data.download import cache_of, read_body
+from keyquorum_gpu_worker.data.block_cache import BlockCache, cache_of
+from keyquorum_gpu_worker.data.verified_blocks import VerifiedBlocks
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_runtime.blocks import read_urls
@@ -264,27 +264,27 @@ def test_a_url_of_another_object_is_not_used(bucket):
 async def test_a_download_is_cached_verified_again_and_can_be_cancelled(alice, bucket, tmp_path):
     config = SimpleNamespace(cache=tmp_path / "cache", cache_mib=16)
 
-    def read(consume=lambda source: source.read()):
-        return read_body(link(alice), config, "", HEADER, consume, until=0, waits=lambda error: None)
+    async def read(use=lambda segments: b"".join(map(bytes, segments))):
+        async with VerifiedBlocks(link(alice), config, "", HEADER, until=0, waits=lambda error: None) as blocks:
+            await blocks.open(whole=True)
+            return b"".join([await blocks.use(index, use) for index in range(len(BLOCKS))])
 
     for downloads in (3, 0, 1):
         bucket.signed = 0
         assert (await read() == b"".join(BLOCKS), bucket.signed) == (True, downloads)
+        assert cache_of(config).digests() >= set(DIGESTS)
         if not downloads:  # the host changes the cache
             (config.cache / f"{DIGESTS[1].hex()}.block").write_bytes(bytes(1000))
     assert cache_of(config).data_sets() == [HEADER.digest]
 
     started, ended = threading.Event(), threading.Event()
 
-    def endless(source):
+    def slow(segments):
         started.set()
-        try:
-            while True:
-                source.read(1 << 20)
-        finally:
-            ended.set()
+        time.sleep(0.2)
+        ended.set()
 
-    task = asyncio.create_task(read(endless))
+    task = asyncio.create_task(read(slow))
     await asyncio.to_thread(started.wait)
     task.cancel()
     await asyncio.wait([task])

@@ -21,9 +21,9 @@ from keyquorum_gpu_worker.data.outputs import seal_data_set
 from keyquorum_gpu_worker.jobs.attempt.output_files import find_outputs, written_outputs
 from keyquorum_gpu_worker.jobs.attempt.outputs import collect_outputs
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
-from keyquorum_runtime.disk.data_sets import decrypt_body
 from scripts.vectors.vector_files import identity
 from tests.support.ceremonies import refused
+from tests.support.samples.bodies import decrypt_body
 from tests.support.samples.signed_vectors import load
 from tests.support.software import write
 

@@ -12,7 +12,8 @@ import weakref
 from concurrent.futures import Future
 from contextlib import contextmanager
 from pathlib import Path
-from unittest.mock import AsyncMock, MagicMock, Mock
+from types import SimpleNamespace
+from unittest.mock import Mock, create_autospec
 
 import pytest
 
@@ -24,6 +25,7 @@ from keyquorum_gpu_worker.data.streaming.page_cache import PIECE_BYTES, PageCach
 from keyquorum_gpu_worker.data.streaming.server import FuseServer
 from keyquorum_gpu_worker.data.streaming.tree import FileNode, read_tree
 from keyquorum_gpu_worker.data.streaming.window import AHEAD, AbandonedError, BlockWindow
+from keyquorum_gpu_worker.data.verified_blocks import VerifiedBlocks
 from keyquorum_gpu_worker.sandbox import fuse
 from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.direct import Direct
@@ -110,13 +112,10 @@ def test_a_reader_learns_of_a_bad_block_only_when_it_is_killed():
 
 
 async def test_an_unexpected_error_of_a_block_is_reported_without_its_text(tmp_path, monkeypatch):
-    transfer, header, failures = MagicMock(), Mock(), []
-    header.description.body_size = 4096
-    transfer.layout = Mock(count=1, body_size=4096)
-    transfer.read, transfer.expect = AsyncMock(), Mock(return_value=[b"digest"])
-    transfer.read_with = AsyncMock(side_effect=ValueError("plaintext"))
-    monkeypatch.setattr(mounting, "BlockTransfer", Mock(return_value=transfer))
-    monkeypatch.setattr(mounting, "cache_of", lambda _: Mock(digests=set))
+    blocks, header, failures = create_autospec(VerifiedBlocks, instance=True), SimpleNamespace(), []
+    header.description = SimpleNamespace(body_size=4096)
+    blocks.use.side_effect = ValueError("plaintext")
+    monkeypatch.setattr(mounting, "VerifiedBlocks", lambda *arguments, **options: blocks)
     how = {"mount": Mock(), "user": None, "until": 0, "waits": Mock(), "failed": failures.append}
     with pytest.raises(KeyquorumError) as caught:
         await asyncio.wait_for(mounting.mount_data_set(Mock(), Mock(), "job", header, KEY, tmp_path, **how), 30)

@@ -14,14 +14,12 @@ from keyquorum_core.datasets.body import BodyCipher
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
-from keyquorum_gpu_worker.cluster.transfer import patient
 from keyquorum_gpu_worker.config import WorkerConfig
-from keyquorum_gpu_worker.data.download import cache_of
 from keyquorum_gpu_worker.data.streaming.server import FuseServer
 from keyquorum_gpu_worker.data.streaming.tree import read_tree
 from keyquorum_gpu_worker.data.streaming.window import AbandonedError, BlockWindow
+from keyquorum_gpu_worker.data.verified_blocks import VerifiedBlocks
 from keyquorum_runtime.blocks.buffers import Buffers
-from keyquorum_runtime.blocks.transfer import BlockTransfer
 from keyquorum_runtime.caller.transfer import Waits
 
 _PAGE_VISITS: Final = 4  # FUSE looks up each page that it copies, so huge pages are worth their cost this much earlier
@@ -60,32 +58,18 @@ async def mount_data_set(
     It must end the programs that read ``target``, or else unmount it. Raises such errors of the first block, ``BUNDLE``
     and ``SANDBOX``.
     """
-    loop, kept = asyncio.get_running_loop(), cache_of(config)
-    cipher = BodyCipher(key, header.description.body_size)
-    transfer = BlockTransfer(link, header, partial(patient, until), waits, job_id=job_id)
-    layout, ended, errors = transfer.layout, asyncio.Event(), list[KeyquorumError]()
-    fetched, digests = bytearray(layout.count), list[bytes]()
-    plain = Buffers(_PAGE_VISITS * layout.body_size)
-    on_disk = await asyncio.to_thread(kept.digests)
-
-    def from_disk(index: int) -> memoryview | None:
-        block = kept.get(digests[index], layout.size(index))
-        return cipher.decrypt(index, block, plain.take()) if layout.digest(index, block) == digests[index] else None
-
-    def to_disk(index: int, block: bytes | memoryview) -> memoryview:
-        kept.put(digests[index], block, ())
-        on_disk.add(digests[index])
-        return cipher.decrypt(index, block, plain.take())
+    loop, cipher = asyncio.get_running_loop(), BodyCipher(key, header.description.body_size)
+    blocks = VerifiedBlocks(link, config, job_id, header, until=until, waits=waits)
+    ended, errors = asyncio.Event(), list[KeyquorumError]()
+    was_fetched = bytearray(cipher.count)
+    plain = Buffers(_PAGE_VISITS * header.description.body_size)
 
     async def load(index: int) -> memoryview:
+        is_repeated, was_fetched[index] = bool(was_fetched[index]), True
         try:
-            if digests[index] in on_disk and (found := await transfer.in_thread(from_disk, index)) is not None:
-                return found
-            if fetched[index]:  # one pass over the data would gain nothing from the disk
-                return await transfer.in_thread(to_disk, index, await transfer.read(index, digests[index]))
-            fetched[index] = True
-            return await transfer.read_with(
-                index, digests[index], lambda segments: cipher.decrypt_segments(index, segments, plain.take())
+            # One pass over the data would gain nothing from the disk.
+            return await blocks.use(
+                index, lambda segments: cipher.decrypt_segments(index, segments, plain.take()), cache=is_repeated
             )
         except KeyquorumError as error:
             errors.append(error)
@@ -97,7 +81,7 @@ async def mount_data_set(
             raise errors[-1] from error
 
     async def serve() -> None:
-        async with transfer:
+        async with blocks:
             await ended.wait()
         plain.wipe()  # not before the unmount: a reader would get zeros
 
@@ -112,7 +96,7 @@ async def mount_data_set(
     _SERVING.add(serving := asyncio.create_task(serve()))
     serving.add_done_callback(_SERVING.discard)
     try:
-        digests += transfer.expect(await transfer.read(layout.count, transfer.root))
+        await blocks.open(whole=False)
         read = partial(window.read, abandoned=lambda: bool(errors))
         try:
             # An owner could give one digest two plaintexts. Only the first block rules that out.

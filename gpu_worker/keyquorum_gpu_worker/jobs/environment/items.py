@@ -26,7 +26,7 @@ from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
 from keyquorum_gpu_worker.cluster.transfer import patient
-from keyquorum_gpu_worker.data.download import cache_of
+from keyquorum_gpu_worker.data.block_cache import cache_of
 from keyquorum_gpu_worker.jobs.plaintext import FileWriter
 from keyquorum_gpu_worker.sandbox.memory import require_memory
 from keyquorum_runtime.blocks.software import LANES, SoftwareTransfer
