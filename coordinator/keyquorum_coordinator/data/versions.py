@@ -11,9 +11,11 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.ledger.authority import TopicTable
+from keyquorum_coordinator.storage.change_table import ChangeRow
+from keyquorum_coordinator.storage.index.tables import TopicRow
 from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.changes.owners import MAX_LISTED, VERSIONS_SINCE, DataSetValue, data_set_topic, removed_version
-from keyquorum_core.changes.topics import UPGRADED
+from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.datasets.header import DataSetDescription, DataSetHeader
 from keyquorum_core.datasets.reference import DataReference
 from keyquorum_core.encoding.names import SHA256_HEX
@@ -30,7 +32,9 @@ def resolve(owner: str, reference: str, session: Session) -> str:
         return reference
     name, version = DataReference.parse(reference)
     stored = digests_named(owner, name, session)
-    numbers = _numbers(stored, session) if _have_versions(session) else {}
+    if len(stored) == 1 and not version:
+        return stored[0]
+    numbers = _numbers(stored, session)
     if version and version not in numbers:
         for digest in set(stored).difference(numbers.values()):
             if _was_removed(digest, version, session):
@@ -71,9 +75,10 @@ def require_room(header: DataSetHeader, session: Session, *, new_version: bool) 
     if not others:
         return
     ledger = TopicTable(within(session))
-    if new_version and ledger.roster is not None:
-        ledger.roster.require_at_least(VERSIONS_SINCE, f"a second version of {about.name}")
-    if not _have_versions(session):
+    roster = ledger.roster if _has_content(ROSTER, session) else None
+    if new_version and roster is not None:
+        roster.require_at_least(VERSIONS_SINCE, f"a second version of {about.name}")
+    if roster is None or not roster.is_at_least(VERSIONS_SINCE):
         raise _taken(header, others[-1], session, f"first run `keyquorum data remove {about.name}`")
     numbers = _numbers(others, session)
     if header.digest in numbers.values():  # its owner repairs a version that the store has lost
@@ -116,9 +121,10 @@ def _was_removed(digest: str, version: int, session: Session) -> bool:
     return mark.read(TopicTable(within(session)).newest(mark)) == digest
 
 
-def _have_versions(session: Session) -> bool:
-    roster = TopicTable(within(session)).roster
-    return roster is not None and roster.is_at_least(VERSIONS_SINCE)
+def _has_content(topic: Topic, session: Session) -> bool:
+    """A damaged database can lack a change's content. That must not make data sets unreadable."""
+    query = select(TopicRow.tag).join(ChangeRow, ChangeRow.content_sha256 == TopicRow.content_sha256)
+    return session.scalar(query.where(TopicRow.tag == topic.tag)) is not None
 
 
 def _numbers(stored: list[str], session: Session) -> dict[int, str]:
@@ -135,5 +141,6 @@ def _numbers(stored: list[str], session: Session) -> dict[int, str]:
 
 
 def _value(about: DataSetDescription, session: Session) -> DataSetValue | None:
-    entry = TopicTable(within(session)).newest(data_set_topic(about.owner_identity, about.owner, about.name))
+    topic = data_set_topic(about.owner_identity, about.owner, about.name)
+    entry = TopicTable(within(session)).newest(topic) if _has_content(topic, session) else None
     return None if entry is None else DataSetValue.of(entry.content)

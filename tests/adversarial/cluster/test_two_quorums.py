@@ -11,7 +11,7 @@ import pytest
 from keyquorum.cluster.inheritance import is_own
 from keyquorum.data import storage_methods
 from keyquorum.data.ledger_changes import DataSetChanges
-from keyquorum.data.store import Store, StoredDataSet
+from keyquorum.data.store import DataSet, Store, StoredDataSet
 from keyquorum.secrets.epochs import SecretEpochs
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.transfers import displaced, transferred
@@ -104,9 +104,8 @@ def test_a_rewrap_by_name_refuses_another_key(local, monkeypatch):
     quorums = TwoQuorums(local)
     value = DataSetValue(owner="hospital", identity=own.public, name="new", digest=real.digest, key_id=real.key_id)
     quorums.decides(owners_change(local.committee, own, value))
-    monkeypatch.setattr(
-        Store, "get", AsyncMock(return_value=StoredDataSet(false, SimpleNamespace(name="new", complete=True)))
-    )
+    facts = DataSet("new", false.digest, false.key_id, false.epoch, 0, "", "", (), (), complete=True, created_at=0)
+    monkeypatch.setattr(Store, "get", AsyncMock(return_value=StoredDataSet(false, facts)))
     monkeypatch.setattr(Store, "announce", AsyncMock())
     monkeypatch.setattr(storage_methods, "start_of_body", AsyncMock(return_value=b""))
     monkeypatch.setattr(storage_methods, "rewrap_header", rewrap := AsyncMock())
