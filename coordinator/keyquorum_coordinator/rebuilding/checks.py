@@ -19,6 +19,7 @@ from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.stored.artifacts import KINDS as ARTIFACT_KINDS
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.ledger.authority import Authority
+from keyquorum_coordinator.software.store import USE_KIND
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.errors import load_error
 from keyquorum_coordinator.storage.index import durable_objects
@@ -154,7 +155,8 @@ def _check_job(row: _Row, tables: Tables) -> None:
         manifests.open_result(row["statement"], worker, row["job_id"])
     for artifact in _rows(tables, "artifacts"):
         # Both become a part of an object's path.
-        if artifact["kind"] not in (*ARTIFACT_KINDS, *RANK_KINDS) or not _GENERATION.fullmatch(artifact["generation"]):
+        is_known = artifact["kind"] in (*ARTIFACT_KINDS, *RANK_KINDS, USE_KIND)
+        if not is_known or not _GENERATION.fullmatch(artifact["generation"]):
             raise MalformedError(Reason.MALFORMED, "the record has an artifact with an invalid name")
     try:
         for each in (row, *_rows(tables, "events")):

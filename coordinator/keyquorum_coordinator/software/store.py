@@ -37,7 +37,7 @@ from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_runtime.system.logs import logger
 
 CLAIM_SECONDS: Final = 3 * 86400
-_USE: Final = "blocks"
+USE_KIND: Final = "blocks"
 """The kind of a job's artifact without bytes, whose ``generation`` is the id of the job's list."""
 _MOST_CLAIMS: Final = 1000
 _MOST_BLOCKS: Final = 1_000_000
@@ -103,7 +103,7 @@ class SoftwareStore:
 
     async def keep_for_job(self, owner: str, listed: str, job_id: str) -> None:
         """Keep the blocks as long as this job. Raises as :meth:`require_complete`."""
-        use = ArtifactRow(job_id=job_id, kind=_USE, generation=listed, committed=0, complete=True)
+        use = ArtifactRow(job_id=job_id, kind=USE_KIND, generation=listed, committed=0, complete=True)
         use.updated_at = int(self._clock())
         async with self._lock(owner_folder(owner)):
             await self._database.write(lambda session: session.merge(use))
@@ -226,7 +226,7 @@ class SoftwareStore:
 def _used_lists(folder: str, now: int, session: Session) -> set[str]:
     owners = session.scalars(select(JobRow.owner).distinct().union(select(ServiceRow.owner)))
     owner = next((name for name in owners if owner_folder(name) == folder), None)
-    jobs = select(ArtifactRow.generation).join(JobRow).where(ArtifactRow.kind == _USE, JobRow.owner == owner)
+    jobs = select(ArtifactRow.generation).join(JobRow).where(ArtifactRow.kind == USE_KIND, JobRow.owner == owner)
     services = select(ServiceRow.manifest).filter_by(owner=owner, revoked=False).where(ServiceRow.not_after > now)
     of_services = {peek_manifest(manifest).options.blocks for manifest in session.scalars(services)}
     return {*session.scalars(jobs.distinct()), *of_services} - {""}

@@ -188,7 +188,10 @@ async def test_packages_are_installed_once_and_their_code_stays_in_the_jail(benc
     (kept,) = bench.scratch.iterdir()
     look = f"import os; print(os.path.exists({python!r}), os.path.exists('{kept}/work'))"
     assert printed(await bench.run(write(tmp_path / "other", {"main.py": look}))) == ["False", "False"]
-    assert replace(first.manifest, owner_identity=Identity.generate().public).software_id != first.manifest.software_id
+    assert (
+        replace(first.manifest, owner_identity=Identity.generate().public).software_digest
+        != first.manifest.software_digest
+    )
 
     bench.worker.prepare()
     await bench.worker.close()

@@ -390,7 +390,7 @@ def test_a_member_releases_an_epoch_only_before_its_delegation_ends(own, entered
 def test_a_worker_keeps_the_software_of_each_delegate_apart(team):
     def software_of(keys):
         options = JobOptions(packages="python-3.11", delegate=keys.delegate)
-        return team.committee.manifest(options=options).software_id
+        return team.committee.manifest(options=options).software_digest
 
     assert len({software_of(each) for each in (team.hospital, team.alice, team.workload(), team.workload())}) == 3
 

@@ -140,6 +140,6 @@ def test_an_heir_reviews_a_result_under_two_names():
 def test_workloads_of_an_heirs_two_names_share_no_software(own):
     def software_of(name):
         options = JobOptions(packages="python-3.11", delegate=own.workload().delegate)
-        return own.committee.manifest(owner=name, options=options).software_id
+        return own.committee.manifest(owner=name, options=options).software_digest
 
     assert software_of("ward") == software_of("ward") != software_of("hospital")

@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.jobs.folders.attachments.file import FolderFile
-from keyquorum.jobs.folders.attachments.target import Target
 from keyquorum.jobs.folders.attachments.pins import parse_pins
+from keyquorum.jobs.folders.attachments.target import Target
 from keyquorum.jobs.folders.code import code_of, exactly
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.folders.foreign import read_foreign_folder
@@ -78,7 +78,16 @@ def test_every_member_of_a_manifest_is_covered_or_has_a_reason():
     members, options, covered = ({each.name for each in fields(kind)} for kind in (Manifest, JobOptions, JobCode))
     assert members - covered == NOT_COVERED.keys() - options
     assert covered <= members
-    assert NOT_COVERED.keys() & options == {"sealed_key", "apart", "folder_of", "delegate", "no_review", "version"}
+    assert NOT_COVERED.keys() & options == {
+        "sealed_key",
+        "apart",
+        "blocks",
+        "sources",
+        "folder_of",
+        "delegate",
+        "no_review",
+        "version",
+    }
     assert all(NOT_COVERED.values())
 
 

@@ -8,13 +8,13 @@ import pytest
 
 import keyquorum
 from keyquorum import Reason
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, RefusedError
 from keyquorum_gpu_worker.sandbox import namespaces
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION
 from tests.support import forked
 from tests.support.agents import Agent, describe
-from tests.support.cluster import KEY, Running, eventually, files_in, lay_out
+from tests.support.cluster import KEY, Running, deciding, eventually, files_in, lay_out, operator_of
 from tests.support.custodian import PASSPHRASE
 from tests.support.fakes.public_sources import public_sources
 from tests.support.processes.aging import configure
@@ -114,6 +114,25 @@ def test_a_member_and_a_new_epoch_reuse_the_blocks_and_another_owner_does_not(te
     assert own.isdisjoint(path.name for path in stored)
 
 
+def test_a_job_runs_although_a_policy_refuses_data_keys(team, folder, caplog):
+    running, forbid = team.running, '@id("no-keys") forbid(principal, action, resource is Job) when {'
+    forbid += ' resource.purposes.contains("data") };'
+    team.client.key_create("strict")
+    with deciding(running, operator_of(running), forbid, *running.cluster.custodians):
+        eventually(lambda: is_refused_a_data_key(team.client), "the policy is in force")
+        assert log_of(team.client, team.client.submit(folder, key="strict")) == "large first"
+    assert "is not shared with your team's other members" in caplog.text
+    eventually(lambda: not is_refused_a_data_key(team.client), "the policy has ended")
+
+
+def is_refused_a_data_key(client):
+    try:
+        client.derive_key("data", "probe", key=KEY, classification="research")
+    except RefusedError:
+        return True
+    return False
+
+
 @confined
 def test_a_service_reuses_the_blocks_of_a_job(team, folder, tmp_path):
     hand_in(team.client, folder)
@@ -163,8 +182,7 @@ def test_no_source_is_used_without_the_consent_of_both_owner_and_admin(team, fol
     assert sources.asked == []
     with public_sources() as other:
         other.add_wheel(bulky)
-        add_settings(folder, f'public_sources = ["{other.index}"]')
-        job = alice.submit(folder, key=KEY)
+        job = alice.submit(folder, key=KEY, public_sources=other.index)
         eventually(lambda: f"may not download from {other.index}" in alice.job(job).waits_for, "the reason")
         alice.cancel(job)
         assert not [path for path in other.asked if path.startswith("/files/")]

@@ -526,7 +526,7 @@ def test_an_update_installs_before_it_stops_the_old_command_and_reuses_unchanged
         third = Path(agent.line("serving three with new").split()[-1])
         assert agent.output.rindex("installing the packages") < agent.output.index("stopped two")
         assert "was stopped, because" not in agent.output
-        assert len(client.data_sets()) == data_sets + 1
+        assert len(client.data_sets()) == data_sets
         environments = Path(f"/proc/{agent.process.pid}/root{third.parent.parent}")
         eventually(lambda: agent.output.count("service updated") == 2, "the earlier version is erased")
         assert os.listdir(environments) == [third.parent.name]

@@ -82,6 +82,20 @@ async def test_a_block_stays_while_a_job_or_an_upload_uses_it(running, owner, al
     assert not [path for path in running.config.directory.glob("artifacts/software/**/*") if path.is_file()]
 
 
+async def test_a_rebuilt_database_still_keeps_the_blocks_of_a_job(running, committee, owner, alice):
+    blocks = new_block()
+    await run_job(owner, alice, options=await upload(alice, blocks))
+    await running.stop()
+    for file in running.config.directory.glob("coordinator.db*"):
+        file.unlink()
+    rebuilt = await Running.again(running.config, committee)
+    try:
+        assert len((await rebuilt.caller("owner", owner.name).jobs.List(jobs_pb.ListJobsRequest())).jobs) == 1
+        assert await after_sweep(rebuilt) == set(blocks)
+    finally:
+        await rebuilt.stop()
+
+
 async def test_a_job_needs_all_its_blocks_from_its_own_owner(running, owner, alice):
     blocks = new_block()
     options = await upload(running.caller("owner", "bob"), blocks)

@@ -522,13 +522,14 @@ class LogOfCrashedService(Thing):
 
 
 class StoredSoftware(Thing):
-    """A service keeps a wheel's blocks. Another machine's job finds them, and uploads nothing."""
+    """A job and a service keep a wheel's blocks. Another machine's job finds them, and uploads nothing."""
 
     def make(self):
         folder = job_folder(self.site, "alice", "packaged", "import ballast\n(OUT / 'out').write_text(ballast.TEXT)")
         wheel(folder / "wheels", "ballast", {"ballast.py": "TEXT = 'installed'", "ballast.bin": bytes(1 << 20)})
         settings = 'name = "packaged"\nentrypoint = "true"\nclassification = "research"\nregions = ["eu"]\n'
         write(folder, {"service.toml": f'{settings}[[machines]]\nsev-snp.image = "development platform"'})
+        self.alice.cancel(self.alice.submit(folder, key=KEY, evidence="tdx"))
         return self.renew(None)
 
     def renew(self, _):
@@ -536,7 +537,7 @@ class StoredSoftware(Thing):
         return "packaged"
 
     def use(self, name):
-        shutil.rmtree(self.alice.profile.state_dir / "software")
+        shutil.rmtree(self.alice.profile.state_dir / "software", ignore_errors=True)
         reports = []
         job = self.alice.submit(self.home / name, key=KEY, progress=reports.append)
         assert "software: stored already" in [report.detail for report in reports]

@@ -28,7 +28,7 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.options import JobOptions
 from keyquorum_protos import v1
-from keyquorum_protos.v1 import changes_pb2, channels_pb2, data_notices_pb2, data_store_pb2, sealing_pb2
+from keyquorum_protos.v1 import changes_pb2, channels_pb2, data_notices_pb2, data_store_pb2, sealing_pb2, software_pb2
 from keyquorum_protos.v1.coordinator_pb2 import DESCRIPTOR
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from tests.support.bed.clock import START
@@ -138,6 +138,7 @@ def test_an_issuers_keys_come_from_the_file_that_it_publishes(tmp_path):
 def test_the_calls_of_delegates_exist():
     files = (
         DESCRIPTOR,
+        software_pb2.DESCRIPTOR,
         *(each.DESCRIPTOR for each in (changes_pb2, channels_pb2, data_notices_pb2, data_store_pb2, sealing_pb2)),
     )
     services = [service for file in files for service in file.services_by_name.values()]
