@@ -144,7 +144,7 @@ def _copy_into_memory(model: Path) -> Timing:
     with tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
         time.sleep(_SETTLE_SECONDS)
         began, cpu = time.time(), _cpu_seconds()
-        subprocess.run(["cp", "-r", model, memory], check=True)
+        subprocess.run(["/bin/cp", "-r", model, memory], check=True)
         return time.time() - began, _cpu_seconds() - cpu
 
 

@@ -71,7 +71,7 @@ class Fleet:
                 self._enter("uploading")
                 self._end.outcome, self._end.exit_code = "completed", 0
                 key, bound = self._sealing("result")
-                result, _ = seal_output(key, {}, bound, io.BytesIO())
+                result = seal_output(key, {}, bound, io.BytesIO())
                 key, bound = self._sealing("log")
                 log = bytearray(self._with.link.config.name.encode())
                 return {"result": result, "log": seal_log(key, log, bound, io.BytesIO())}

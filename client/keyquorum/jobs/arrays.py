@@ -163,7 +163,7 @@ async def cancel_all(jobs: Mapping[int, Job], cancel: Callable[[str], Awaitable[
     """Cancel each job. The first error is raised after all of them were tried."""
     cancelled, errors = dict(jobs), list[KeyquorumError]()
     # The last jobs are still in the queue. They would start on the workers that the first ones leave.
-    last_first = reversed(jobs.items())
+    last_first = reversed(cancelled.items())
     # That a job has finished is unverified, so the custodians are told about those too.
     pending = iter(sorted(last_first, key=lambda entry: entry[1].final))
 

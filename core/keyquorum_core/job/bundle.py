@@ -11,7 +11,6 @@ Both directions are streams: a bundle is never completely in memory, and the sou
 
 from __future__ import annotations
 
-import hashlib
 import io
 import struct
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -80,15 +79,6 @@ class BundleLimits:
 
 
 @dataclass(frozen=True, slots=True)
-class FileDigest:
-    """Name, size and digest of a file in a bundle; a subject of the manifest. ``sha256`` is lower-case hex."""
-
-    name: str
-    size: int
-    sha256: str
-
-
-@dataclass(frozen=True, slots=True)
 class BundleFile:
     """A file in a bundle that is being read. ``reader`` has ``size`` bytes, and is valid until the next file is
     read."""
@@ -120,8 +110,8 @@ def write_bundle(
     *,
     executable: Collection[str] = (),
     limits: BundleLimits | None = None,
-) -> tuple[FileDigest, ...]:
-    """Writes the bundle of ``(name, size in bytes, source)`` to ``sink``. Returns the digests of the files.
+) -> None:
+    """Writes the bundle of ``(name, size in bytes, source)`` to ``sink``.
 
     ``files`` may be in any order. ``executable`` names the files with mode 0755. Names and limits are checked before
     the first byte is written. Raises :class:`RefusedError` (``BUNDLE``) for a name or size that a bundle cannot have,
@@ -132,15 +122,13 @@ def write_bundle(
     for name, size, source in sorted(files, key=lambda item: _sort_key(item[0])):
         guard.admit(name, size)
         sources[name] = size, source
-    out: list[FileDigest] = []
     buffer = memoryview(bytearray(min(_COPY_BYTES, 1 + sum(size for size, _ in sources.values()))))
     for frame, name in frames((name, size, name in executable) for name, (size, _) in sources.items()):
         write_all(sink, memoryview(frame))
         if name:
             size, source = sources[name]
             with closing(source()) if callable(source) else nullcontext(source) as opened:
-                out.append(_copy_in(name, size, opened, sink, buffer))
-    return tuple(out)
+                _copy_in(name, size, opened, sink, buffer)
 
 
 def frames(files: Iterable[tuple[str, int, bool]]) -> list[tuple[bytes, str]]:
@@ -201,18 +189,6 @@ def read_bundle(source: ByteSource, limits: BundleLimits | None = None) -> Itera
         raise MalformedError(
             Reason.BUNDLE, "there is data after the bundle's end", expected="two zero blocks and the end of the stream"
         )
-
-
-def digests(source: ByteSource, limits: BundleLimits | None = None) -> tuple[FileDigest, ...]:
-    """Name, size and SHA-256 of every file in the bundle. Raises the errors of :func:`read_bundle`."""
-    out = []
-    buffer = memoryview(bytearray(_COPY_BYTES))
-    for file in read_bundle(source, limits):
-        digest = hashlib.sha256()
-        while count := file.reader.readinto(buffer):
-            digest.update(buffer[:count])
-        out.append(FileDigest(file.name, file.size, digest.hexdigest()))
-    return tuple(out)
 
 
 class _Guard:
@@ -276,20 +252,17 @@ class _FileReader(io.RawIOBase):
         return len(out)
 
 
-def _copy_in(name: str, size: int, source: ByteSource, sink: ByteSink, buffer: memoryview) -> FileDigest:
-    digest = hashlib.sha256()
+def _copy_in(name: str, size: int, source: ByteSource, sink: ByteSink, buffer: memoryview) -> None:
     left = size
     while left:
         piece = buffer[: min(left, len(buffer))]
         piece = piece[: fill(source, piece)]
         if not len(piece):
             break
-        digest.update(piece)
         write_all(sink, piece)
         left -= len(piece)
     if left or fill(source, buffer[:1]):
         raise size_changed(name, size, size - left if left else size + 1)
-    return FileDigest(name, size, digest.hexdigest())
 
 
 def _header(name: str, size: int, *, executable: bool) -> bytes:

@@ -9,11 +9,12 @@ when the store reports the size and the digest that were sent.
 from __future__ import annotations
 
 import asyncio
+import io
 import queue
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import grpc.aio
 
@@ -23,6 +24,9 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.transfer import ArtifactTransfer, Waits
 from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.rpc.unverified import hint
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
 
 CHUNK_BYTES = 1 << 20
 _STALL_SECONDS = 600.0
@@ -34,7 +38,7 @@ def patient(until: float) -> Backoff:
     return Backoff(PATIENCE_SECONDS, until=until, longest=30.0)
 
 
-class ChunkSource:
+class ChunkSource(io.RawIOBase):
     """Passes data from an event loop or a thread to a blocking reader in another thread, through a short queue."""
 
     def __init__(self) -> None:
@@ -60,7 +64,7 @@ class ChunkSource:
         """Tell the other thread that the reader has stopped."""
         self._closed = True
 
-    def read(self, size: int, /) -> bytes:
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
         while not len(self._left) and not self._ended:
             item = self._queue.get()
             if isinstance(item, BaseException):
@@ -68,9 +72,9 @@ class ChunkSource:
                 raise item
             self._ended = not item
             self._left = memoryview(item)
-        out = bytes(self._left[:size])
-        self._left = self._left[size:]
-        return out
+        out = memoryview(buffer).cast("B")[: len(self._left)]
+        out[:], self._left = self._left[: len(out)], self._left[len(out) :]
+        return len(out)
 
 
 async def download_through[Read](

@@ -5,14 +5,16 @@ from __future__ import annotations
 import hashlib
 import io
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from keyquorum_core.datasets.code import executables_digest
 from keyquorum_core.datasets.software import SoftwareItem, SoftwareItems
-from keyquorum_core.encoding.streams import ByteSink, ByteSource
+from keyquorum_core.encoding.streams import ByteSource, write_all
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
 from keyquorum_core.job.attachments import (
@@ -26,12 +28,13 @@ from keyquorum_core.job.attachments import (
     StoredPart,
     read_parts,
 )
-from keyquorum_core.job.bundle import BundleFile, BundleLimits, FileDigest, read_bundle, write_bundle
+from keyquorum_core.job.bundle import BundleFile, BundleLimits, read_bundle, write_bundle
 from keyquorum_core.job.file_hash import FileHash
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.sandbox.memory import free_space
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, failure
+from keyquorum_runtime.blocks.stages import ParallelStages
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -127,14 +130,18 @@ class Unpacking:
 
     def _write(self, file: BundleFile) -> None:
         options = self._manifest.options
-        content = _HashedSource(file.reader, FileHash.like(self._expected.get(file.name, "")))
+        file_hash = FileHash.like(self._expected.get(file.name, ""))
         attached = options.packed or options.secrets or options.packages or options.image
         if options.packed and file.name.startswith(PACKS):
-            self._write_pack(content)
+            self._write_pack(_HashedSource(file.reader, file_hash))
         else:
             writer = self._beside if attached and file.name.startswith(FOLDER) else self._work
-            writer.write(file.name, _pieces(content, file.size), executable=file.executable)
-        _check_subject(self._expected, file.name, content.hash.digest())
+            with (
+                writer.creating(file.name, executable=file.executable) as write,
+                ParallelStages(file_hash.update, write) as stages,
+            ):
+                stages.copy_from(file.reader, file.size)
+        _check_subject(self._expected, file.name, file_hash.digest())
         if file.executable:
             self._executable.append(file.name)
 
@@ -216,15 +223,25 @@ class FileWriter:
 
     def write(self, name: str, pieces: Iterable[bytes | memoryview], *, executable: bool = False) -> None:
         """Raises :class:`RefusedError` (``BUNDLE``) if the name is taken, and :class:`UnavailableError`."""
+        with self.creating(name, executable=executable) as write:
+            for piece in pieces:
+                write(piece)
+
+    @contextmanager
+    def creating(self, name: str, *, executable: bool) -> Iterator[Callable[[bytes | memoryview], None]]:
+        """As :meth:`write`. It yields a function that appends a piece."""
+
+        def write(piece: bytes | memoryview) -> None:
+            written = 0
+            while written < len(piece):
+                written += os.write(descriptor, piece[written:])
+
         self.files += 1
         try:
             self._make_folder(name.rpartition("/")[0])
             descriptor = os.open(f"{self._root}/{name}", _NEW_FILE, 0o700 if executable else 0o600)
             try:
-                for piece in pieces:
-                    written = 0
-                    while written < len(piece):
-                        written += os.write(descriptor, piece[written:])
+                yield write
                 self._hand_over(descriptor)
             finally:
                 os.close(descriptor)
@@ -266,43 +283,36 @@ def _open_plain(path: Path) -> BinaryIO:
 
 def seal_output(
     key: bytes, files: Mapping[str, tuple[Path, int, bool]], associated_data: bytes, sink: BinaryIO
-) -> tuple[EncryptedArtifact, tuple[FileDigest, ...]]:
+) -> EncryptedArtifact:
     """Encrypt the output files as a result bundle and write it to ``sink``. Raises :class:`RefusedError` (``BUNDLE``)
     for a file name that a bundle cannot contain."""
     limits = BundleLimits(max_files=max(1, len(files)), max_file_bytes=1 << 50, max_total_bytes=1 << 50)
-    hashing = _Hashing(sink)
-    with EncryptingWriter(key, hashing, associated_data) as writer:
-        digests = write_bundle(
+    with ArtifactSink(sink) as artifact, EncryptingWriter(key, artifact, associated_data) as writer:
+        write_bundle(
             [(name, size, lambda path=path: _open_plain(path)) for name, (path, size, _) in files.items()],
             writer,
             executable=[name for name, (_, _, executable) in files.items() if executable],
             limits=limits,
         )
-    return hashing.sealed(sink), digests
+    return artifact.sealed()
 
 
 def seal_log(key: bytes, log: bytearray, associated_data: bytes, sink: BinaryIO) -> EncryptedArtifact:
     """Encrypt the log, write it to ``sink``, then wipe the log."""
-    hashing = _Hashing(sink)
-    with EncryptingWriter(key, hashing, associated_data) as writer:
+    with ArtifactSink(sink) as artifact, EncryptingWriter(key, artifact, associated_data) as writer:
         writer.write(log)
     wipe(log)
-    return hashing.sealed(sink)
+    return artifact.sealed()
 
 
-class _Hashing(ByteSink):
-    """Writes to another sink and computes the size and SHA-256 of the data."""
+class ArtifactSink(ParallelStages):
+    """Writes ciphertext to ``file``, and computes its SHA-256 at the same time."""
 
-    def __init__(self, sink: BinaryIO) -> None:
-        self._sink = sink
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
         self._digest = hashlib.sha256()
-        self._size = 0
+        super().__init__(self._digest.update, partial(write_all, file))
 
-    def write(self, data: memoryview, /) -> int:
-        count = self._sink.write(data)
-        self._digest.update(data[:count])
-        self._size += count
-        return count
-
-    def sealed(self, sink: BinaryIO) -> EncryptedArtifact:
-        return EncryptedArtifact(sink, self._size, self._digest.digest())
+    def sealed(self) -> EncryptedArtifact:
+        """Call this after the ``with`` block."""
+        return EncryptedArtifact(self._file, self.size, self._digest.digest())

@@ -9,5 +9,6 @@
 - ``checks``: protects a block that is written over plain HTTP
 - ``direct``: the threads and connections that data sets and artifacts use for signed URLs
 - ``transfer``: reads and writes verified blocks, directly or through the coordinator
+- ``stages``: hashes and writes an artifact in other threads than the one that encrypts or decrypts it
 - ``software``: does the same for the blocks of wheels and image layers
 """

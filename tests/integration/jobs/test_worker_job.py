@@ -548,7 +548,7 @@ def test_result_bundle_is_a_tar_that_tar_reads(tmp_path: Path) -> None:
     from keyquorum_gpu_worker.jobs.plaintext import seal_output
 
     (tmp_path / "a").write_bytes(b"1")
-    sealed, digests = seal_output(bytes(32), {"a": (tmp_path / "a", 1, False)}, b"", io.BytesIO())
+    sealed = seal_output(bytes(32), {"a": (tmp_path / "a", 1, False)}, b"", io.BytesIO())
     from keyquorum_core.job.artifact import decrypt_stream
 
     sealed.file.seek(0)
@@ -556,7 +556,7 @@ def test_result_bundle_is_a_tar_that_tar_reads(tmp_path: Path) -> None:
     decrypt_stream(bytes(32), sealed.file, plain, b"")
     plain.seek(0)
     with tarfile.open(fileobj=plain) as tar:
-        assert tar.getnames() == [each.name for each in digests] == ["a"]
+        assert tar.getnames() == ["a"]
 
 
 def test_malformed_configuration_is_refused(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import hashlib
 import io
 import tarfile
 from collections.abc import Callable, Iterable
@@ -17,9 +16,7 @@ from hypothesis import strategies as st
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.bundle import (
     BundleLimits,
-    FileDigest,
     bundle_size,
-    digests,
     read_bundle,
     write_bundle,
 )
@@ -65,13 +62,11 @@ def refused(data: bytes, match: str, limits: BundleLimits | None = None) -> Keyq
 # -- round trips and the form -----------------------------------------------------------------------------------------
 
 
-def test_files_come_back_sorted_with_their_digests() -> None:
+def test_files_come_back_sorted() -> None:
     sink = io.BytesIO()
-    written = write_bundle([(n, len(d), io.BytesIO(d)) for n, d in FILES.items()], sink)
+    write_bundle([(n, len(d), io.BytesIO(d)) for n, d in FILES.items()], sink)
     assert unpack(sink.getvalue()) == FILES
-    assert [digest.name for digest in written] == ["data/empty", "data/params.json", "main.py", "run.sh"]
-    assert written == digests(io.BytesIO(sink.getvalue()))
-    assert written[2] == FileDigest("main.py", 15, hashlib.sha256(FILES["main.py"]).hexdigest())
+    assert list(unpack(sink.getvalue())) == ["data/empty", "data/params.json", "main.py", "run.sh"]
     assert len(sink.getvalue()) == bundle_size((name, len(data)) for name, data in FILES.items())
 
 

@@ -25,7 +25,7 @@ from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.transfer import download, upload
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import HEADER_BYTES, DecryptingReader, binding
-from keyquorum_core.job.bundle import digests
+from keyquorum_core.job.bundle import read_bundle
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import PASSPHRASE, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
@@ -214,9 +214,10 @@ def test_an_old_large_file_that_is_written_while_it_is_read_is_refused(tmp_path)
         bundle, data = EncryptedFolder(folder, folder.subjects(), "j", bytes(32), progress), bytearray()
         while piece := bundle.piece(len(data)):
             data += piece
-        return digests(DecryptingReader(bytes(32), io.BytesIO(data), binding("j", "bundle")))
+        files = read_bundle(DecryptingReader(bytes(32), io.BytesIO(data), binding("j", "bundle")))
+        return [hashlib.sha256(file.reader.readall()).hexdigest() for file in files]
 
-    assert [each.sha256 for each in read(silent)] == [each.sha256 for each in folder.subjects()]
+    assert read(silent) == [each.sha256 for each in folder.subjects()]
     with pytest.raises(RefusedError, match="data changed"):
         read(touch)
 

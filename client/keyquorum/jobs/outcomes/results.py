@@ -27,6 +27,7 @@ from keyquorum_core.errors import MalformedError, Reason, StateError, Unavailabl
 from keyquorum_core.job.artifact import DecryptingReader, binding, plaintext_size
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_core.job.manifest import SMALL_BYTES, ArtifactDigest, Manifest, ResultStatement
+from keyquorum_runtime.blocks.stages import ParallelStages
 
 if TYPE_CHECKING:
     from keyquorum.data.store import DataSet
@@ -48,9 +49,8 @@ class ResultFiles(Mapping[str, bytes]):
 
     def _add(self, name: str, size: int, executable: bool, reader: io.RawIOBase) -> None:
         start = self._file.seek(0, os.SEEK_END)
-        buffer = memoryview(bytearray(min(size, _COPY_BYTES)))
-        while count := reader.readinto(buffer):
-            self._file.write(buffer[:count])
+        with ParallelStages(self._file.write) as stages:
+            stages.copy_from(reader, size)
         self._file.flush()  # raises now if the disk is full
         self._places[name] = (start, size, executable)
 

@@ -6,7 +6,6 @@ Invariant: a snapshot is taken only of a complete folder, and never replaces the
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import io
 import re
 import tempfile
@@ -17,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from keyquorum_core.encoding.streams import ByteSink
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS, MAX_ENTRIES
 from keyquorum_gpu_worker.cluster.documents import JobDocuments
@@ -24,7 +24,7 @@ from keyquorum_gpu_worker.cluster.transfer import download_through, upload
 from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
 from keyquorum_gpu_worker.jobs.attempt.snapshot import CheckpointSnapshots, FilesChangedError, Listing
 from keyquorum_gpu_worker.jobs.attempt.steps import TrainingSteps
-from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact
+from keyquorum_gpu_worker.jobs.plaintext import ArtifactSink, EncryptedArtifact
 from keyquorum_gpu_worker.sandbox.runner import JobRun
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
@@ -41,7 +41,7 @@ _ADVICE: Final = {
     Reason.TOO_LARGE: f"it has more than {MAX_ENTRIES} files and folders, or is too large for the coordinator",
 }
 
-type _Write = Callable[[io.BufferedRandom], Listing | None]
+type _Write = Callable[[ByteSink], Listing | None]
 
 
 class _IncompleteStepError(FilesChangedError):
@@ -242,16 +242,16 @@ class Checkpoints:
             f"checkpoint {self._count} saved" + (", without links and special files" * bool(self._snapshots.left_out))
         )
 
-    def _snapshot(self, file: io.BufferedRandom) -> Listing | None:
+    def _snapshot(self, sink: ByteSink) -> Listing | None:
         """None if there is nothing new. An empty folder replaces no checkpoint: the job may be writing the next."""
         listing = self._snapshots.listing()
         if listing in ({}, self._saved):
             return None
         self._require_complete(listing)
-        return self._write(file, listing)
+        return self._write(sink, listing)
 
-    def _write(self, file: io.BufferedRandom, listing: Listing) -> Listing:
-        return self._snapshots.seal(file, listing)
+    def _write(self, sink: ByteSink, listing: Listing) -> Listing:
+        return self._snapshots.seal(sink, listing)
 
     def _require_complete(self, listing: Listing, *, has_exited: bool = False, has_succeeded: bool = False) -> None:
         if not self._steps.are_complete(_sizes(listing), has_exited=has_exited, has_succeeded=has_succeeded):
@@ -265,15 +265,13 @@ class Checkpoints:
         return path in self._saved and self._saved[path].size > 0
 
     def _seal(self, file: io.BufferedRandom, write: _Write) -> tuple[Listing, EncryptedArtifact] | None:
-        began = time.thread_time()
+        began, artifact = time.thread_time(), ArtifactSink(file)
         try:
-            listing, size = write(file), file.tell()
-            if listing is None:
-                return None
-            file.seek(0)
-            return listing, EncryptedArtifact(file, size, hashlib.file_digest(file, "sha256").digest())
+            with artifact:
+                listing = write(artifact)
+            return None if listing is None else (listing, artifact.sealed())
         finally:
-            self._cpu_seconds = time.thread_time() - began
+            self._cpu_seconds = time.thread_time() - began + artifact.cpu_seconds
 
     def _waits(self, error: KeyquorumError) -> None:
         self._tell(f"the checkpoint waits: {error.reason}: {error.message}")

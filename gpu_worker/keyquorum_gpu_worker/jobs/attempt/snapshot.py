@@ -8,7 +8,6 @@ them instead, the snapshot is dropped. So a snapshot is the folder as it was at 
 from __future__ import annotations
 
 import os
-import shutil
 import stat
 import threading
 from collections.abc import Callable
@@ -16,12 +15,13 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
-from keyquorum_core.encoding.streams import ByteSource
+from keyquorum_core.encoding.streams import ByteSink, ByteSource
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
 from keyquorum_core.job.bundle import read_bundle, write_bundle
 from keyquorum_core.job.live_artifacts import MAX_ENTRIES, checkpoint_limits
 from keyquorum_gpu_worker.sandbox.scratch import MAX_DEPTH, ScratchFolder, failure, remove_tree
+from keyquorum_runtime.blocks.stages import ParallelStages
 
 _UNFINISHED: Final = ".tmp"
 _QUIET_SECONDS: Final = 0.25  # a program that is in the middle of a file writes to it again within this time
@@ -102,7 +102,7 @@ class CheckpointSnapshots:
             for path, stamp in recent.items()
         )
 
-    def seal(self, sink: BinaryIO, expected: Listing | None = None) -> Listing:
+    def seal(self, sink: ByteSink, expected: Listing | None = None) -> Listing:
         """Write the encrypted folder to ``sink``. Raises as :meth:`listing` does, and ``BUNDLE`` for a name or a size
         that a bundle cannot have. The folder must have the listing ``expected``, or else not be empty."""
         held: dict[str, Path] = {}
@@ -152,8 +152,8 @@ class CheckpointSnapshots:
                 for file in read_bundle(reader, self._limits):
                     path = self._private / file.name  # the reader has checked the name
                     path.parent.mkdir(parents=True, exist_ok=True)
-                    with path.open("xb") as out:
-                        shutil.copyfileobj(file.reader, out, 1 << 20)
+                    with path.open("xb") as out, ParallelStages(out.write) as stages:
+                        stages.copy_from(file.reader, file.size)
                     path.chmod(0o700 if file.executable else 0o600)
             if user is not None:
                 for path in self._private.rglob("*"):

@@ -9,7 +9,6 @@ When a job fails, all ranks wait until their programs have ended, and then agree
 from __future__ import annotations
 
 import asyncio
-import io
 import os
 import tempfile
 import time
@@ -19,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.encoding.streams import ByteSource, fill
+from keyquorum_core.encoding.streams import ByteSink, ByteSource, fill, write_all
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
 from keyquorum_core.job.ranks import LABEL_BYTES, RankNote, kind_of, line_start, rank_checkpoint_binding
@@ -222,12 +221,12 @@ class _RankCheckpoints(Checkpoints):
         self._keep(*stored)
         return True
 
-    def _snapshot(self, file: io.BufferedRandom) -> Listing | None:
-        return None if self._listing is None else self._write(file, self._listing)
+    def _snapshot(self, sink: ByteSink) -> Listing | None:
+        return None if self._listing is None else self._write(sink, self._listing)
 
-    def _write(self, file: io.BufferedRandom, listing: Listing) -> Listing:
-        file.write(self._label)
-        return self._snapshots.seal(file, listing)
+    def _write(self, sink: ByteSink, listing: Listing) -> Listing:
+        write_all(sink, memoryview(self._label))
+        return self._snapshots.seal(sink, listing)
 
     async def _agree_on_last(self, listing: Listing | None) -> Listing | None:
         """There is a last checkpoint if every rank's folder is complete, and one of them has changed."""
