@@ -13,6 +13,7 @@ import keyquorum
 from keyquorum import Reason
 from keyquorum.services.methods import ServiceMethods
 from keyquorum_coordinator.config import load_config
+from keyquorum_core.changes.topics import ROSTER
 from tests.support.agents import Agent, describe, push
 from tests.support.ceremonies import refused
 from tests.support.cluster import eventually
@@ -74,7 +75,9 @@ def test_a_new_grant_replaces_those_that_the_same_job_could_use(running, client,
     with ThreadPoolExecutor(3) as pool:  # simultaneous changes of one topic
         ch, de, eu = pool.map(lambda region: grant(regions=[region]), ["CH", "DE", "eu"])
     assert states(client, "narrowed") == dict.fromkeys([ch.id, de.id, eu.id], "active")
-    sql(running, "DELETE FROM changes")  # custodians have the contents too
+    # Custodians have the contents too. Only the roster's must stay, because it says which rules apply.
+    lose = "DELETE FROM changes WHERE content_sha256 != (SELECT content_sha256 FROM topics WHERE tag = ?)"
+    sql(running, lose, ROSTER.tag)
     narrow = grant(regions=["CH", "eu"], outputs={"mean": 8})
     assert (narrow.state, set(narrow.replaces)) == ("active", {ch.id, eu.id})
     assert states(client, "narrowed") == {ch.id: "revoked", de.id: "active", eu.id: "revoked", narrow.id: "active"}
@@ -91,8 +94,8 @@ def test_a_revoked_name_ends_the_services_that_the_coordinator_hides(running, cl
     second = client.service_create(describe(tmp_path / "b", name), key=running.key, until="1h")
     listed = ServiceMethods._stored
 
-    async def without(self):
-        return tuple(each for each in await listed(self) if hidden == "one" and each.id != first.id)
+    async def without(self, *arguments):
+        return tuple(each for each in await listed(self, *arguments) if hidden == "one" and each.id != first.id)
 
     monkeypatch.setattr(ServiceMethods, "_stored", without)
     (bundle,) = sql(running, "SELECT bundle FROM services WHERE service_id = ?", first.id)[0]
