@@ -10,6 +10,7 @@
 - ``store``: data sets in the coordinator's store
 - ``versions``: makes a data set the next version of its name
 - ``direct_push``: encrypts and uploads a file or folder in one step
+- ``hub``: downloads a model from Hugging Face
 - ``uses``: which jobs, services and grants need a data set
 - ``push_pull``: uploads and downloads data sets
 - ``concurrency``: works on several data sets at the same time

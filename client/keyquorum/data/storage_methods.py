@@ -61,6 +61,7 @@ class StorageMethods:
         export_control: str | None = None,
         regions: str | Sequence[str] | None = None,
         purposes: str | Sequence[str] | None = None,
+        include: str | Sequence[str] | None = None,
         new_version: bool = False,
         connections: int = CONNECTIONS,
         verify: bool = False,
@@ -71,6 +72,9 @@ class StorageMethods:
         With ``name``, ``path`` is a plain file or a folder, such as a Hugging Face snapshot. It is encrypted under
         ``key`` while it is uploaded, with no copy on disk. Labels that you omit are those of the name's newest version;
         a new name needs ``key`` and ``classification``. Without ``name``, ``path`` is a sealed file.
+
+        ``hf://OWNER/MODEL@REVISION`` is downloaded with your ``hf`` command first. ``include`` has patterns of the
+        files to download.
 
         If the name means other data, the call raises ``EXISTS`` unless you set ``new_version``. The earlier versions
         then stay available as ``NAME@N``. Repeating a push makes no second version: neither for the same sealed file,
@@ -83,15 +87,22 @@ class StorageMethods:
         ``path`` can also be the digest of a stored data set. This restores the data set's name if a restored ledger has
         lost the record of the upload.
         """
+        from keyquorum.data.hub import download_snapshot, is_on_hub
+
+        if include and not is_on_hub(path):
+            raise MalformedError(Reason.MALFORMED, "`include` selects only files of hf://OWNER/MODEL")
         if name is not None:
             from keyquorum.data.direct_push import DirectPush, PushLabels
 
             limits = words(regions, "regions"), words(purposes, "purposes")
             labels = PushLabels(name, key, classification, export_control, *limits)
+            if is_on_hub(path):
+                patterns = [include] if isinstance(include, str) else include or ()
+                path = await asyncio.to_thread(download_snapshot, Path(path), patterns)
             direct = DirectPush(self._session, Path(path), labels, progress or silent)
             return await direct.run(new_version=new_version, connections=connections, verify=verify)
         has_labels = any(label is not None for label in (key, classification, export_control, regions, purposes))
-        if has_labels or await asyncio.to_thread(os.path.isdir, path):
+        if has_labels or is_on_hub(path) or await asyncio.to_thread(os.path.isdir, path):
             step = "Add --name (name= in Python). A sealed file needs no name and no labels."
             raise MalformedError(Reason.MALFORMED, f"{os.fspath(path)} needs a name to be encrypted", next_step=step)
         if SHA256_HEX.fullmatch(digest := os.fspath(path)) and not await asyncio.to_thread(os.path.lexists, path):

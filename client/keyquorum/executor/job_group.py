@@ -82,6 +82,8 @@ class ExecutorSettings:
         for name in ("nodes", "idempotency_key", "rerun_failed", "resume"):
             if name in options:
                 raise wrong("option of an executor", "one for a new job on one machine", name)
+        if options.get("outputs"):  # its jobs come and go, and no one would sign what they leave
+            raise wrong("option of an executor", "no `outputs`; `@keyquorum.job` and `submit` have them", "outputs")
         options = {**options, "egress": [*(words(options.get("egress"), "egress") or ()), CHANNEL]}
         job = FunctionJob.read("an executor", packages, allow_pickle, options, Resources(wall_seconds=_WALL_SECONDS))
         return ExecutorSettings(job, max_workers, idle_seconds, retries, shows_output(show_output))
@@ -115,6 +117,8 @@ class JobGroup:
         self._jobs: dict[str, WarmJob] = {}
         """Invariant: a job stays here until it has ended, or its cancellation has been answered or has failed."""
         self._all_jobs: list[str] = []
+        self._newest_job: WarmJob | None = None
+        """The last job that has left by itself."""
 
     @property
     def jobs(self) -> tuple[str, ...]:
@@ -224,6 +228,8 @@ class JobGroup:
             try:
                 await asyncio.wait(places)
                 await asyncio.gather(*map(self._drop, list(self._jobs.values())))
+                if self._newest_job is not None and not self._aborting.is_set():
+                    await self._newest_job.check_gpu_usage()
             finally:
                 self._pool.fail_waiting(_stopped)
                 self._ended.set()
@@ -265,6 +271,7 @@ class JobGroup:
             job = job or await self._submit_job()
             is_first = job.id == self._all_jobs[0]
             await job.serve(self._pool, self._first_initializer if is_first else self._initializer)
+            self._newest_job = job
         except Exception as error:
             failure = error
         if job is None:
@@ -273,7 +280,7 @@ class JobGroup:
         if failure is not None and not job.was_ready:
             return failure
         if self._is_open:
-            why = failure or "it was idle"
+            why = failure or job.why_left
             _LOG.warning("job %s has ended, so later calls get a new one without its state: %s", job.id, why)
         return None
 

@@ -18,6 +18,7 @@ from keyquorum.cluster.progress import ProgressCallback, Stage
 from keyquorum.cluster.session import ClusterChangedError, Session
 from keyquorum.jobs.checkpoints import JobCheckpoint
 from keyquorum.jobs.folders.folder import JobFolder
+from keyquorum.jobs.folders.python_packages import require_known_to
 from keyquorum.jobs.folders.regions import Regions
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.idempotency import Idempotency
@@ -134,6 +135,7 @@ class JobSubmission:
             settings = await resolve(session, replace(order.settings, regions=regions))
             if order.idempotency is not None:
                 order.idempotency.require_data(settings.options.data)
+            require_known_to(session.profile.roster, settings)
             if settings.outputs:
                 await check_outputs(session, settings)
             settings = await GrantMethods(session).for_grants(order.folder, settings)

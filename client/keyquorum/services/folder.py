@@ -154,6 +154,7 @@ def read_service(
     options = replace(settings.options, service=service, egress=(ANYWHERE,))
     packages = PythonPackages() if service.shared else packages_of(path, settings, selection, wheels_of)
     files += [*packages.own, *packages.wheels]
+    options = replace(options, project=bool(packages.own))
     if packages.wheels:
         options = replace(options, packages=f"python-{settings.python}", architecture=settings.architecture)
     check_bundle(files)
@@ -161,7 +162,7 @@ def read_service(
         settings,
         entrypoint=settings.entrypoint or ("*",),
         evidence_types=tuple(common.union(settings.evidence_types)),
-        resources=replace(settings.resources, gpus=written.gpus),
+        resources=replace(settings.resources, gpus=written.gpus).least,  # a service has its whole machine
         data=data,
         options=options,
     )
@@ -178,6 +179,11 @@ def select_service_files(path: Path, own_keys: ProfileKeys, *, is_foreign: bool 
     if (source := find_packages(path, settings.packages)) is not None and source.is_dir():
         apart[str(source.absolute())] = "sent as packages"
     return select_with(path, settings, own_keys, apart, is_foreign=is_foreign)
+
+
+def has_port(path: Path) -> bool:
+    """Whether users can connect to the service in this folder."""
+    return bool(_read_settings(path).service.port)
 
 
 def _read_settings(path: Path) -> ServiceFile:

@@ -57,12 +57,14 @@ class Forwarder:
         explain = partial(from_rpc_error, peer=f"the coordinator at {file.address}")
         self._dialer = ChannelDialer(partial(connect, TlsIdentity(b"", b""), roots), explain, time.time)
 
-    async def serve(self, listener: socket.socket, ready: Callable[[], None]) -> NoReturn:
-        """Verify the service, call ``ready``, and serve until cancelled. Raises the error of the first channel."""
+    async def serve(self, listener: socket.socket, ready: Callable[[], None], *, is_new: bool = False) -> NoReturn:
+        """Verify the service, call ``ready``, and serve until cancelled. Raises the error of the first channel.
+
+        For a service that ``is_new``, it waits longer for the first agent."""
         tasks: set[asyncio.Task[None]] = set()
         try:
             listener.listen(socket.SOMAXCONN)  # connections above the limit wait here
-            (await self._open()).close()
+            (await self._open(_LONGEST_WAIT_SECONDS if is_new else _PATIENCE_SECONDS)).close()
             ready()
             listener.setblocking(False)
             while True:
@@ -88,7 +90,7 @@ class Forwarder:
         finally:
             reset(local)
 
-    async def _open(self) -> AttestedChannel:
+    async def _open(self, patience: float = _PATIENCE_SECONDS) -> AttestedChannel:
         """Keep trying while other connections get their channels, or while an agent prepares the service."""
         began = last_progress = time.monotonic()
         while True:
@@ -102,7 +104,7 @@ class Forwarder:
                     if not self._has_told_of_start and now - began >= _SILENT_SECONDS:
                         self._has_told_of_start = True
                         _LOG.warning("waiting: an agent is starting the service")
-                if now - last_progress >= _PATIENCE_SECONDS or now - began >= _LONGEST_WAIT_SECONDS:
+                if now - last_progress >= patience or now - began >= _LONGEST_WAIT_SECONDS:
                     error.next_step = error.next_step or "Ask the service's owner whether an agent runs it."
                     raise
             else:

@@ -62,7 +62,7 @@ _VALUE: Final = _described(r"[^\x00\ud800-\udfff]{0,4096}", "strings of at most 
 _LEAF_ROOM: Final = 6800  # the bytes of a release's leaf that are left for its ranks and its egress
 _OF_SERVICES: Final = {
     *["architecture", "data", "egress", "env", "packages", "private", "sealed_key", "service", "stream"],
-    *["blocks", "sources"],
+    *["blocks", "project", "sources"],
 }
 _ONLY_READ: Final = {
     **dict.fromkeys(("delegate", "no_review", "pins", "worker_images"), "manifest-0.3"),
@@ -122,6 +122,8 @@ class JobOptions:
     """For a job that was packed without a network: its key, as the header of a data set."""
     executables: Annotated[str, text("([0-9a-f]{64})?")] = ""
     """The digest of the names of the executable files (:func:`keyquorum_core.datasets.code.executables_digest`)."""
+    project: Bool = False
+    """Whether the folder has a project's own packages, which a worker of release 0.5 would not find."""
     pins: Annotated[Mapping[str, str], table(_PACKAGE, _DIGESTS, 1024)] = field(default_factory=dict, hash=False)
     """For each package, the digests that its wheel may have. A code digest covers them in place of the wheels."""
     worker_images: Annotated[tuple[str, ...], texts(_IMAGE, 16), WORD_SET, ARGUMENT, WHO_MAY_RUN] = ()

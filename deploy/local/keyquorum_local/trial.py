@@ -39,6 +39,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.job.artifact import binding
 from keyquorum_core.job.attachments import SECRETS, SOFTWARE, read_secrets
 from keyquorum_core.job.manifest import Manifest, Subject
+from keyquorum_core.job.outputs import OutputRequest
 from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs
 from keyquorum_gpu_worker.jobs.attempt.trial import try_job
 from keyquorum_gpu_worker.keys import JobKeys
@@ -63,6 +64,7 @@ def job_trial(
     out: Path | None,
     scratch: Path | None,
     *,
+    command: Sequence[str] = (),
     trust: bool,
     show: Show,
     note: Show,
@@ -74,8 +76,14 @@ def job_trial(
     with bars() as progress:
         found = read_folder(path, partial(wheels_for, progress=progress)) if trust else _foreign_job(path, progress)
         subjects = found.subjects(progress=progress)
+    if command:  # a step of a pipeline, whose data sets are not in job.toml either
+        names = {each.partition("=")[0] for each in data}
+        names -= {known for full in found.settings.data for known in (full, full.rpartition("/")[2])}
+        mounts = {**found.settings.data, **{name: f"/data/{name.rpartition('/')[2]}" for name in names}}
+        found = replace(found, settings=replace(found.settings, entrypoint=tuple(command), data=mounts))
     if not found.settings.entrypoint:
-        raise MalformedError(Reason.MALFORMED, "the job has no entrypoint", expected="entrypoint in job.toml")
+        expected = "entrypoint in job.toml, or a command after --"
+        raise MalformedError(Reason.MALFORMED, "the job has no entrypoint", expected=expected)
     samples = _samples(found.settings.data, data)
     options = replace(found.settings.options, data=dict.fromkeys(samples, "0" * 64))
     if options.egress and not trust:  # the job could send the samples there
@@ -84,6 +92,8 @@ def job_trial(
     if options.nodes > 1:
         note(f"A trial runs on one machine, not on {options.nodes}. It has no network of ranks and no rank.")
         options = replace(options, nodes=1)
+    if found.settings.outputs:  # a trial checks them, and seals nothing
+        options = replace(options, outputs=OutputRequest(dict(found.settings.outputs), (b"no key",)))
     manifest, key = _manifest(replace(found.settings, options=options), subjects), secrets.token_bytes(32)
     _announce_installation(manifest, note)
     with (

@@ -41,6 +41,10 @@ def _note(text: str) -> None:
 
 def job_try(
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="The folder with job.toml.")],
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[-- COMMAND...]", help="Run this instead of the entrypoint.", show_default=False),
+    ] = None,
     data: Data = None,
     out: Annotated[Path | None, typer.Option(help="Copy the job's output files to this folder.")] = None,
     scratch: Annotated[
@@ -60,7 +64,9 @@ def job_try(
     def show(text: str) -> None:
         typer.echo(text, nl=False, err=as_json)
 
-    end = job_trial(folder, data or (), out, scratch, trust=trust, show=show, note=_note, bars=bars)
+    end = job_trial(
+        folder, data or (), out, scratch, command=command or (), trust=trust, show=show, note=_note, bars=bars
+    )
     if as_json:
         typer.echo(json.dumps(end))
     else:

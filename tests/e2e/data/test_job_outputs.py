@@ -111,6 +111,8 @@ def test_an_output_inherits_its_inputs_limits_and_bad_labels_are_refused_at_home
     refused(Reason.POLICY, lambda: submit("true", data={"for-audit": "/a", "for-training": "/b"}, **options))
     with pytest.raises(keyquorum.KeyquorumError, match="only one newest version"):
         client.submit_array(tmp_path / "job", "0-1", key=KEY, entrypoint="true", **options)
+    with pytest.raises(keyquorum.KeyquorumError, match="option of an executor"):
+        client.executor(key=KEY, classification="research", regions="eu", **options)
     assert client.jobs(limit=1) == newest
 
 

@@ -46,6 +46,7 @@ def test_a_step_gets_its_command_variables_and_data(running, submit, tmp_path):
     options = "--env", "RATE=a=b", "--data", "steps-table", "--out", tmp_path / "out"
     assert submit(*options, "--", "step", "train", "--wait")[0] == 0
     assert (tmp_path / "out/job.log").read_text() == "['train', '--wait'] a=b 1,2\n"
+    assert os.listdir(tmp_path / "out") == ["job.log"]  # no note about the project's hidden folder
 
 
 @pytest.mark.parametrize(

@@ -84,6 +84,7 @@ def outcome(client, job):
 
 def test_the_trainer_resumes_after_its_worker_is_killed(running, tmp_path, monkeypatch):
     monkeypatch.setenv("HF_HUB_DISABLE_TELEMETRY", "1")
+    monkeypatch.setenv("HF_HUB_ETAG_TIMEOUT", "300")  # its HTTP library fails on a very large value
     example = shutil.copytree(EXAMPLES / "trainer_fine_tuning", tmp_path / "example")
     subprocess.run([sys.executable, "-m", "pip", "install", "-q", "-t", example, "huggingface_hub"], check=True)
     subprocess.run([sys.executable, example / "download_model.py"], check=True)

@@ -208,3 +208,23 @@ def test_a_registry_cannot_send_another_image(team, tmp_path, sources):
     with pytest.raises(KeyquorumError, match="has sent another image") as caught:
         team.client.submit(write(tmp_path, {"job.toml": LABELS}), key=KEY, image=image)
     assert caught.value.reason is Reason.DIGEST
+
+
+def test_a_member_needs_store_for_an_output_and_signs_it_after_a_rotation(team, tmp_path):
+    alice, job = team.client, write(tmp_path, {"job.toml": LABELS, "README": ""})
+    options = {"key": KEY, "entrypoint": "touch made", "outputs": {"made": "made"}}
+    alice.team_add("hospital", until="1h", actions=["submit", "results"])
+    newest = alice.jobs(limit=1)
+    with team.member() as member, pytest.raises(RefusedError, match="store"):
+        member.submit(job, **options)
+    assert [each.id for each in alice.jobs(limit=1)] == [each.id for each in newest]
+
+    alice.team_add("hospital", until="1h", actions=["submit", "results", "store"])
+    with team.member() as member:
+        submitted = member.submit(job, **options)
+        eventually(lambda: member.job(submitted).final, "the job ends", 90)
+        alice.key_rotate(KEY)
+        with member.result(submitted) as result:
+            assert result.outputs["made"].reference == "made@1"
+    with alice.result(alice.submit(job, key=KEY, entrypoint="cat /made", data={"made": "/made"})) as result:
+        assert result.log == b""

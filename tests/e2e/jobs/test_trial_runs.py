@@ -46,6 +46,15 @@ def test_a_job_gets_its_samples_packages_and_limits(tmp_path):
     assert json.loads(keyquorum("job", "try", slow, "--json")[1])["outcome"] == "timeout"
 
 
+def test_a_step_of_a_pipeline_gets_its_command_and_samples(tmp_path):
+    write(tmp_path, {"sample": "1,2\n", "job/job.toml": 'outputs.copy = "copy"', "job/README": ""})
+    step = "job", "try", tmp_path / "job", f"--data=table={tmp_path}/sample", "--"
+    assert keyquorum(*step, "cp", "/data/table", "copy")[0] == 0
+    status, log, notes = keyquorum(*step, "cat", "/data/table")
+    assert (status, log) == (1, "1,2\n"), notes
+    assert "wrote nothing to copy" in notes
+
+
 def test_another_partys_job_writes_no_file_next_to_the_users(tmp_path):
     job = write(tmp_path / "job", {"job.toml": JOB, "run.sh": "echo theirs > $KEYQUORUM_OUTPUT/.profile"})
     home = write(tmp_path / "home", {".profile": "mine"})

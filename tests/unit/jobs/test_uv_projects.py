@@ -11,10 +11,12 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from keyquorum.jobs.folders.folder import read_folder
+from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, WorkerMachine, why_not
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.private import split_private
 from keyquorum_gpu_worker.jobs.environment.project import project_variables
+from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS
 from tests.support.software import pyproject, wheel, write
 
 pytestmark = pytest.mark.slow
@@ -178,3 +180,11 @@ def test_a_named_index_gets_the_login_that_uv_has(tmp_path, monkeypatch):
             assert wheels(lock(write(tmp_path / "job", {"pyproject.toml": project}))) == ["in_house-1.0"]
         finally:
             server.shutdown()
+
+
+@pytest.mark.parametrize("own_packages", [True, False])
+def test_a_worker_of_release_5_gets_no_job_with_own_packages(workspace, own_packages):
+    options = read_folder(workspace, contents={"own_packages": own_packages}).settings.options
+    needs = JobRequirements(0, 1, 1, frozenset(), (), options.needs, frozenset())
+    assert why_not(needs, WorkerMachine(features=ALWAYS)) is None
+    assert bool(why_not(needs, WorkerMachine(features=ALWAYS - {"project"}))) == own_packages

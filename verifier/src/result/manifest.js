@@ -37,7 +37,7 @@ const PREDICATE = {
   resources: is.object({
     cpus: is.integer(1, 1024), gpus: is.integer(0, 64), memory_mib: is.integer(16, 2 ** 24),
     output_mib: is.integer(1, 2 ** 20), wall_seconds: is.integer(1, MONTH),
-  }),
+  }, { gpu_model: is.matching("[A-Za-z0-9][A-Za-z0-9 \\-]{0,63}"), gpu_memory_gb: is.integer(1, 2 ** 16) }),
   owner: is.name, owner_identity: is.identity, owner_hpke: is.base64(1, 320 * KiB),
   entrypoint: is.list(argument, 1, 64),
   not_before: is.count, not_after: is.count, issued_at: is.count, nonce: is.hex(16),
@@ -61,6 +61,7 @@ const OPTIONS = {
   blocks: is.hex(16),
   sources: is.sorted(publicSource, 1, 16),
   stream: is.oneOf(true),
+  project: is.oneOf(true),
   outputs: is.object({ paths: byOutput(path), keys: is.list(is.base64(1, 2048), 1, 128) }),
   private: is.oneOf(true),
   version: is.oneOf(2),
@@ -90,6 +91,8 @@ export function parseManifest(payload) {
   const inFile = (name) => [...name.matchAll(/\//g)].some((slash) => names.has(name.slice(0, slash.index)));
   need(![...names].some(inFile), "MALFORMED", "a name is both a file and a folder");
   need(predicate.apart || subject.every((each) => each.digest.sha256), "MALFORMED", "BLAKE3 needs the option apart");
+  const { gpus, gpu_model: gpuModel, gpu_memory_gb: gpuMemory } = predicate.resources;
+  need(gpus > 0 || !(gpuModel || gpuMemory), "MALFORMED", "a job without GPUs chooses a GPU");
   if (predicate.private) {
     const hasVariables = Object.keys(predicate.env ?? {}).some((name) => !/^KEYQUORUM_ARRAY_(INDEX|SIZE)$/.test(name));
     const shown = hasVariables || predicate.secrets || predicate.executables;

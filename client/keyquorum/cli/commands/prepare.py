@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from pathlib import Path
 from typing import Annotated
 
@@ -25,6 +26,10 @@ def run(
         Path | None,
         typer.Option(help="Write a sealed mapping to this file. You need it to reverse tokens. Default: no mapping."),
     ] = None,
+    push: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="Also store OUT as the newest version of this data set."),
+    ] = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -32,9 +37,20 @@ def run(
     """Run a pipeline on INPUT and write the result to OUT.
 
     Also writes OUT.provenance.json, a signed statement of how OUT was made. Give it to `keyquorum job submit`.
-    """
-    from keyquorum.prepare import prepare
 
+    With --push, the data set carries that statement, and gets the key and classification in the pipeline's [keys]. To
+    limit its regions or purposes, use `keyquorum data push` for the first version.
+    """
+    from keyquorum.cluster.files.keyfiles import Prompt
+    from keyquorum.prepare import load_pipeline, prepare
+    from keyquorum.sync import connect
+    from keyquorum_core.encoding import names
+
+    if push is not None:  # before any privacy budget is spent
+        names.check(names.KEY_ID, push, "name of a data set")
+    passphrase = output.passphrase_source(passphrase_file)
+    if isinstance(passphrase, Prompt):
+        passphrase = Prompt(cache(passphrase))  # each step unlocks the keys
     with bars() as report:
         made = prepare(
             output.needs_profile(profile),
@@ -42,10 +58,18 @@ def run(
             source,
             out,
             mapping=mapping,
-            passphrase=output.passphrase_source(passphrase_file),
+            passphrase=passphrase,
             progress=report,
         )
-    facts = made.as_dict()
+        facts = made.as_dict()
+        if push is not None:
+            keys = load_pipeline(pipeline).keys
+            key, classification = (keys.key, keys.classification) if keys else (None, None)
+            with connect(profile, passphrase=passphrase) as client:
+                stored = client.data_push(
+                    out, name=push, key=key, classification=classification, new_version=True, progress=report
+                )
+            facts["pushed"] = stored.reference
     if as_json:
         output.emit(facts)
         return

@@ -80,6 +80,7 @@ def read_folder(
         raise RefusedError(Reason.BUNDLE, f"{path} contains no files to run", next_step=step)
     packages = PythonPackages() if settings.image else packages_of(path, settings, selection, wheels_of)
     files += packages.own
+    settings = replace(settings, options=replace(settings.options, project=bool(packages.own)))
     attached, settings = _attach(path, settings, packages.wheels, own_keys)
     packed = too_many([*files, *attached])
     if (packed or attached) and (path / FOLDER).exists():

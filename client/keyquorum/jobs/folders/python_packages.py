@@ -19,6 +19,7 @@ from keyquorum.jobs.folders.selection.select import FileSelection, select_files
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
+from keyquorum_core.operators.roster import Roster
 
 Wheels = Callable[[Path | LockedWheels, Target], list[FolderFile]]
 
@@ -55,6 +56,12 @@ def packages_of(path: Path, settings: JobSettings, selection: FileSelection, whe
         raise UnavailableError(Reason.STORAGE, "the project cannot be read or built", actual=str(error)) from None
     wheels = wheels_of(project.wheels, target) if project.wheels.requirements else []
     return PythonPackages(wheels or ([_empty_wheel()] if is_compiled else []), own)
+
+
+def require_known_to(roster: Roster, settings: JobSettings) -> None:
+    """Raises :class:`RefusedError` (``UNSUPPORTED``) if some nodes could not read the manifest of this project."""
+    if settings.options.project:
+        roster.require_at_least("0.6", "installing the project itself, which `own_packages = false` turns off,")
 
 
 def _own_package(folder: Path, job: Path, selection: FileSelection) -> OwnPackage:

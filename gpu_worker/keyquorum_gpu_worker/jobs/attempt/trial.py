@@ -7,15 +7,18 @@ import shutil
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from keyquorum_core.encoding.streams import ByteSource
-from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_gpu_worker.jobs.attempt.output_files import find_outputs
 from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs, collect_outputs
 from keyquorum_gpu_worker.jobs.environment.provider import Environment, Provider
 from keyquorum_gpu_worker.jobs.plaintext import unpack
-from keyquorum_gpu_worker.machine.gpus import find_gpus, take_gpus
+from keyquorum_gpu_worker.machine.gpus import take_gpus
+from keyquorum_gpu_worker.machine.shares import whole_machine
 from keyquorum_gpu_worker.sandbox.limits import Grace
 from keyquorum_gpu_worker.sandbox.runner import JobRun, run_job
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base, sweep
@@ -52,7 +55,8 @@ def try_job(
     sweep(base)  # the folders of trial runs that were killed
     provider, user, stop = Provider(base, f"trial {os.getpid()}"), choose_user(base), threading.Event()
     provider.require(manifest)
-    gpus = take_gpus(find_gpus(), manifest.resources.gpus)
+    machine = whole_machine(base)
+    gpus = take_gpus(machine.gpus, manifest.resources)
     with (
         ScratchFolder(base, user) as folder,
         closing(Environment(provider, manifest, folder, user, stop, lambda event, values: None)) as environment,
@@ -68,7 +72,7 @@ def try_job(
             except KeyquorumError:
                 printed(bytes(log))
                 raise
-            resources, grace = manifest.resources, Grace(lambda: GRACE_SECONDS)
+            resources, grace = machine.limits_for(manifest.resources), Grace(lambda: GRACE_SECONDS)
             run = run_job(
                 manifest.entrypoint,
                 folder,
@@ -79,6 +83,11 @@ def try_job(
                 setup=setup,
                 grace=grace,
             )
+            if run.outcome == "completed":
+                try:
+                    find_outputs(folder, manifest)
+                except RefusedError as error:
+                    run = replace(run, outcome="failed", reason=error.message)
             yield run, collect_outputs(folder, resources.output_mib << 20)
         finally:
             stop.set()  # so that the job's software is not kept

@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import Sequence
 
+from keyquorum_core.job.attachments import PROJECT
 from keyquorum_gpu_worker.sandbox.launcher import OWN_FOLDERS
 from keyquorum_gpu_worker.sandbox.own_root import inside
 from keyquorum_gpu_worker.sandbox.scratch import MAX_DEPTH, MAX_ENTRIES, ScratchFolder
@@ -80,7 +81,7 @@ class FolderWalk(ABC):
                 # The working directory is also HOME, where libraries keep caches and credentials.
                 if not only_new or not (entry.startswith(".") or entry == "__pycache__"):
                     self._visit(f"{path}/{entry}", posixpath.join(name, entry), (*parents, path), only_new=only_new)
-                elif entry not in (".cache", ".config", ".nv", "__pycache__"):
+                elif entry not in (".cache", ".config", ".nv", "__pycache__", PROJECT.rstrip("/")):
                     self._note(f"{name}/{entry}", "left out: hidden in the working directory")
 
     def _follow_links(self) -> None:

@@ -23,6 +23,7 @@ from keyquorum_core.job.attachments import (
     ImageConfig,
     read_secrets,
 )
+from keyquorum_core.job.gpu_choice import GPU_FEATURES
 from keyquorum_core.job.live_artifacts import RESUME_FEATURE
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MANIFEST_FORMATS
@@ -45,6 +46,7 @@ ALWAYS = frozenset(
         "env",
         "outputs",
         "packed",
+        "project",
         "sealed_key",
         "folder_of",
         "blocks",
@@ -53,6 +55,7 @@ ALWAYS = frozenset(
         "zstd",
         RESUME_FEATURE,
         *MANIFEST_FORMATS,
+        *GPU_FEATURES,
     }
     | {platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}"}
 )
@@ -176,7 +179,7 @@ class Environment:
 
     def make_room(self, bundle_bytes: int) -> None:
         """Remove other jobs' software if this job may need the space. This blocks."""
-        self._provider.shelf.make_room(_GROWTH * bundle_bytes + (self._manifest.resources.output_mib << 20))
+        self._provider.shelf.make_room(_GROWTH * bundle_bytes + (self._manifest.resources.least.output_mib << 20))
 
     def install(self, log: bytearray) -> ScratchFolder | None:
         """The job's packages or image, which the first call installs. It blocks and raises as :meth:`complete`."""

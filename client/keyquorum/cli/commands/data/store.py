@@ -32,7 +32,10 @@ _Connections = Annotated[int, typer.Option(min=1, max=64, help="How many blocks 
 
 def push(
     file: Annotated[
-        Path, typer.Argument(help="A file that `keyquorum seal` made. With --name, a plain file or a folder.")
+        Path,
+        typer.Argument(
+            help="A file that `keyquorum seal` made. With --name, a plain file, a folder or hf://OWNER/MODEL@REVISION."
+        ),
     ],
     more: Annotated[list[Path] | None, typer.Argument(metavar="[FILE]...", help="Further sealed files.")] = None,
     name: Annotated[
@@ -50,6 +53,9 @@ def push(
         list[str] | None, typer.Option("--purpose", help="With --name: the purposes that jobs may have.")
     ] = None,
     export_control: Annotated[str | None, typer.Option(help="With --name: export control class of the data.")] = None,
+    include: Annotated[
+        list[str] | None, typer.Option(metavar="GLOB", help="With hf://: download only these files. Repeatable.")
+    ] = None,
     verify: Annotated[
         bool, typer.Option("--verify", help="Also read every block back, and replace blocks that differ in the store.")
     ] = False,
@@ -81,6 +87,7 @@ def push(
             export_control=export_control,
             regions=words(regions) if regions else None,
             purposes=words(purposes) if purposes else None,
+            include=include,
             new_version=new_version,
             connections=connections,
             verify=verify,

@@ -19,6 +19,11 @@ from keyquorum_runtime.listeners.ports import parse_address
 
 if TYPE_CHECKING:
     from keyquorum.jobs.channel import Proven
+    from keyquorum.services.public_file import PublicFile
+
+AllowDevelopmentOption = Annotated[
+    bool, typer.Option("--allow-development", help="Accept simulated hardware, which protects nothing.")
+]
 
 
 def connect(
@@ -26,9 +31,7 @@ def connect(
     listen: Annotated[
         str, typer.Option(metavar="HOST:PORT", help="The local port. Its traffic is not encrypted. 0 is a free one.")
     ] = "127.0.0.1:0",
-    allow_development: Annotated[
-        bool, typer.Option("--allow-development", help="Accept simulated hardware, which protects nothing.")
-    ] = False,
+    allow_development: AllowDevelopmentOption = False,
     as_json: output.JsonOption = False,
 ) -> None:
     """Open a local port that forwards to a service on an attested machine.
@@ -36,18 +39,29 @@ def connect(
     You do not need a profile. Each connection first verifies the machine's attestation, and is then encrypted end to
     end.
     """
-    from keyquorum.services.forwarding import Forwarder
     from keyquorum.services.public_file import PublicFile
 
     public = PublicFile.parse(read_bytes(file, "the service's public file", PublicFile.MAX_BYTES).strip())
+    with open_port(listen) as listener:
+        forward(public, listener, allow_development=allow_development, as_json=as_json)
+
+
+def open_port(listen: str) -> socket.socket:
     host, port = parse_address(listen, "--listen")
     try:
-        listener = socket.create_server(
-            (host.strip("[]"), port), family=socket.AF_INET6 if ":" in host else socket.AF_INET
-        )
+        return socket.create_server((host.strip("[]"), port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except OSError as error:
         raise UnavailableError(Reason.UNAVAILABLE, f"can't listen on {listen}", actual=error.strerror) from None
-    address = f"{host}:{listener.getsockname()[1]}"
+
+
+def forward(
+    public: PublicFile, listener: socket.socket, *, allow_development: bool, as_json: bool, is_new: bool = False
+) -> None:
+    """Carry the listener's connections to the service, until SIGINT or SIGTERM."""
+    from keyquorum.services.forwarding import Forwarder
+
+    host, port = listener.getsockname()[:2]
+    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     def ready() -> None:
         if as_json:
@@ -58,15 +72,14 @@ def connect(
     async def serve() -> None:
         shown = partial(_show, as_json=as_json)
         forwarder = Forwarder(public, allow_development=allow_development, attested=shown, failed=_note_failure)
-        serving = asyncio.create_task(forwarder.serve(listener, ready))
+        serving = asyncio.create_task(forwarder.serve(listener, ready, is_new=is_new))
         for number in (signal.SIGINT, signal.SIGTERM):
             with suppress(NotImplementedError):  # Windows
                 asyncio.get_running_loop().add_signal_handler(number, serving.cancel)
         with suppress(asyncio.CancelledError):
             await serving
 
-    with listener:
-        asyncio.run(serve())
+    asyncio.run(serve())
 
 
 def _note_failure(error: KeyquorumError) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from contextlib import nullcontext
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from keyquorum.cli.commands.jobs.dry_run import DryRunOption, own_keys_of, show_service
+from keyquorum.cli.commands.services.connect import AllowDevelopmentOption, forward, open_port
 from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
 from keyquorum_runtime.disk.outputs import replace_output
@@ -61,16 +63,32 @@ def create(
     ],
     key: shorthand.DefaultKeyOption = None,
     replicas: Annotated[int | None, typer.Option(help="The most agents that may run it. Default: no limit.")] = None,
+    listen: Annotated[
+        str | None,
+        typer.Option(metavar="HOST:PORT", help="Then wait for an agent, and forward this port, as `connect` does."),
+    ] = None,
+    allow_development: AllowDevelopmentOption = False,
     dry_run: DryRunOption = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Sign a service, and print its id."""
+    """Sign a service, and print its id.
+
+    With --listen, Ctrl-C closes only the local port. The service runs until it expires or you revoke it.
+    """
+    from keyquorum.services.folder import has_port
+    from keyquorum.services.public_file import PublicFile
+
     if dry_run:
         show_service(folder, own_keys_of(profile), as_json=as_json)
         return
-    with output.client_of(profile, passphrase_file) as client:
+    if listen is not None and not has_port(folder):
+        raise typer.BadParameter("service.toml has no `port`", param_hint="--listen")
+    with (
+        nullcontext() if listen is None else open_port(listen) as listener,
+        output.client_of(profile, passphrase_file) as client,
+    ):
         key = shorthand.key_or_default(client, key)
         with bars() as report:
             made = client.service_create(folder, key=key, until=until, replicas=replicas, progress=report)
@@ -80,6 +98,11 @@ def create(
                 output.note(
                     f"an earlier {each.name} is still in force; revoke it with: keyquorum service revoke {each.id}"
                 )
+        if listener is not None:
+            public = PublicFile.parse(client.service_export(made.id, updates=True).strip())
+            client.close()  # forwarding needs none of the owner's keys
+            output.note(f"waiting for an agent to run {made.name}")
+            forward(public, listener, allow_development=allow_development, as_json=as_json, is_new=True)
 
 
 def update(
