@@ -135,6 +135,7 @@ class SyncMethods(ABC):
     key_backups = _blocking(AsyncClient.key_backups)
     key_epochs = _blocking(AsyncClient.key_epochs)
     status = _blocking(AsyncClient.status)
+    gpu_hours = _blocking(AsyncClient.gpu_hours)
     workers = _blocking(AsyncClient.workers)
     key_dependents = _blocking(AsyncClient.key_dependents)
     key_retired = _blocking(AsyncClient.key_retired)

@@ -1,13 +1,14 @@
 """The real Prometheus with the shipped rules and the dashboard's queries."""
 
 import json
+import re
 import time
 
 import pytest
 import yaml
 
 from tests.support.boards.linked import COORDINATOR, CUSTODIANS, linked  # noqa: F401
-from tests.support.outside.deployment import DEPLOY
+from tests.support.outside.deployment import DEPLOY, write_job
 from tests.support.outside.programs import until
 from tests.support.outside.prometheus import RULES, prometheus, serve_metrics
 
@@ -59,3 +60,19 @@ def test_backups_end_their_alerts(watched):
     cluster.run(COORDINATOR, "keyquorum-coordinator backup --dir DIR --out backup")
     until(lambda: server.alerts() & WITHOUT_BACKUPS == {"BackupOutdated"}, "a quorum's backups")
     assert len(server.query('ALERTS{alertname="KeyquorumBackupOutdated"}')) == 1
+
+
+def test_the_query_for_keda_follows_the_queue_down_to_zero(watched):
+    cluster, server = watched
+    (trigger,) = yaml.safe_load((DEPLOY / "monitoring" / "keda.yaml").read_text())["spec"]["triggers"]
+
+    def wants(workers):
+        until(lambda: server.query(trigger["metadata"]["query"]) == [({}, workers)], f"a size of {workers}")
+
+    wants(0)
+    cluster.run("olga", "keyquorum key create scaled")
+    folder = write_job(cluster.root / "queued", "import time; time.sleep(100)")
+    said = cluster.run("alice", f"keyquorum job submit {folder} --key scaled --array 0-2")
+    wants(3)
+    cluster.run("alice", f"keyquorum job cancel --array {re.findall(r'(?m)^[a-z2-7]{26}', said)[0]}")
+    wants(0)

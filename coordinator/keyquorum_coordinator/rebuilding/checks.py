@@ -17,6 +17,7 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.stored.artifacts import KINDS as ARTIFACT_KINDS
+from keyquorum_coordinator.jobs.stored.gpu_tables import day_id
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.software.store import USE_KIND
@@ -212,6 +213,11 @@ def _check_request(row: _Row, _tables: Tables) -> None:
     _require(row, request_id=asked.id, sender=asked.sender, owner=asked.owner, size=asked.code_size)
 
 
+def _check_gpu_day(row: _Row, _tables: Tables) -> None:
+    """No one signs these sums."""
+    _require(row, day_id=day_id(row["owner"], row["day"]), gpu_seconds=abs(row["gpu_seconds"]), day=abs(row["day"]))
+
+
 _CHECKS: Final[dict[durable_objects.DurableKind, Callable[[_Row, Tables], None]]] = {
     durable_objects.CHANGE: _check_change,
     durable_objects.EPOCH: _check_epoch_row,
@@ -221,6 +227,7 @@ _CHECKS: Final[dict[durable_objects.DurableKind, Callable[[_Row, Tables], None]]
     durable_objects.JOB: _check_job,
     durable_objects.MAILBOX: _check_mailbox,
     durable_objects.REQUEST: _check_request,
+    durable_objects.GPU_DAY: _check_gpu_day,
 }
 
 

@@ -32,6 +32,8 @@ MAX_STATEMENT: Final = 16 << 10
 """The maximum size of a batch's statement with its signatures, in bytes."""
 MAX_BATCHES: Final = 4096
 """The maximum number of batches from one worker for one job."""
+TIMED_STEPS: Final = ("attestation", "software", "data", "program")
+"""The event ``ended`` has ``STEP_ms`` for each of these, and ``total_ms``."""
 _WHAT: Final = "telemetry batch"
 _NAME: Final = text("[a-z][a-z0-9_]{0,31}")
 _NUMBER: Final = integer(-MAX_INTEGER)

@@ -54,6 +54,7 @@ class JobData:
         self.mounts: dict[str, Path] = {}
         self.inputs = b""
         """The digest of the headers and grants of the first release."""
+        self._stalls: list[Callable[[], float]] = []
         self._inherited: InheritedLimits | None = None
 
     async def parts(self, documents: JobDocuments) -> DataSetParts | None:
@@ -173,7 +174,7 @@ class JobData:
             self.mounts |= {mount: target for mount, each in manifest.options.data.items() if each == header.digest}
             if self._streamed:
                 link, failed = self._with.link, partial(self._fail, stop)
-                await mount_data_set(
+                stalls = await mount_data_set(
                     link,
                     link.config,
                     documents.job_id,
@@ -183,11 +184,12 @@ class JobData:
                     mount=fuse.mount_for_job,
                     user=user,
                     group=user,
-                    room=manifest.resources.memory_mib << 20,
+                    room=self._with.machine.limits_for(manifest.resources).memory_mib << 20,
                     until=manifest.not_after,
                     waits=self._wait,
                     failed=failed,
                 )
+                self._stalls.append(stalls)
                 continue
             await load_data_set(
                 self._with.link,
@@ -196,16 +198,21 @@ class JobData:
                 header,
                 parts.key(number),
                 target,
-                threads=max(CONNECTIONS, manifest.resources.cpus),
+                threads=max(CONNECTIONS, self._with.machine.limits_for(manifest.resources).cpus),
                 user=user,
                 room=room_for_files(folder, manifest),
                 until=manifest.not_after,
                 waits=waits,
             )
 
+    @property
+    def stalled_seconds(self) -> float:
+        """For how long the program has waited for streamed data sets."""
+        return sum(stalls() for stalls in self._stalls)
+
     def forget(self) -> None:
         """Drop the keys of the data sets, if the job has ended before :meth:`decrypt`."""
-        self._first = None
+        self._first, self._stalls = None, []
 
     def _wait(self, error: KeyquorumError) -> None:
         self._with.said("waiting for a data set", error.as_dict())

@@ -47,6 +47,7 @@ from keyquorum_gpu_worker.jobs.attempt.ranks.live_artifacts import RankInterim
 from keyquorum_gpu_worker.jobs.attempt.ranks.meeting import Meeting
 from keyquorum_gpu_worker.jobs.outcome import LAPSED, NOT_RUN, JobEnd, JobOutcome
 from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact
+from keyquorum_gpu_worker.jobs.time_spent import TimeSpent
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop, keep, with_lasting_cause
 from keyquorum_gpu_worker.machine.gpus import take_gpus
@@ -169,6 +170,7 @@ class _Work:
         self._lose = lose
         self._data = JobData(surroundings)
         self._started = time.monotonic()
+        self._time_spent = TimeSpent()
 
     async def run(self) -> JobEnd:
         """Run the whole job. However this ends, it removes the folder and ends the processes."""
@@ -202,7 +204,8 @@ class _Work:
                     # The coordinator can keep a rank waiting until its roster is replaced or has ended.
                     roster = await self._with.newest_roster()
                 self._head_start = head_start_for(around, documents.manifest)
-                combination, grant = await self._obtain_first_key(documents, keys, roster)
+                with self._time_spent.on("attestation"):
+                    combination, grant = await self._obtain_first_key(documents, keys, roster)
             except JobLostError:
                 raise
             except KeyquorumError as error:
@@ -244,7 +247,7 @@ class _Work:
         """Verify the job, check that it can run here, and make its keys. This blocks."""
         around = self._with
         documents = open_documents(self._job, around.roster, int(around.clock()))
-        take_gpus(around.gpus, documents.manifest.resources.gpus)
+        take_gpus(around.machine.gpus, documents.manifest.resources)
         around.provider.require(documents.manifest)
         return documents, JobKeys.generate(suite_of(documents.manifest.owner_hpke))
 
@@ -276,10 +279,13 @@ class _Work:
             else:
                 tasks.append(asyncio.create_task(self._attend(meeting, lease)))
                 execution = RankExecution(meeting, *work, RankInterim(*live, meeting), self._data)
-            sealed = await execution.run(files)
+            sealed = await execution.run(files, self._time_spent)
             self._last_checkpoint = execution.last_checkpoint
             self._data_sets = execution.data_sets
-            self._telemetry.close("ended", {"outcome": end.outcome, "exit_code": end.exit_code})
+            self._time_spent.note_stalls(self._data.stalled_seconds)
+            # A program could choose its running time to the millisecond, and so tell its owner what a grant withholds.
+            times = {} if self._data.restricted else self._time_spent.milliseconds()
+            self._telemetry.close("ended", {"outcome": end.outcome, "exit_code": end.exit_code, **times})
         finally:
             end.forget()
             for task in tasks:

@@ -22,6 +22,79 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
+class GpuTimeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SINCE_FIELD_NUMBER: _builtins.int
+    UNTIL_FIELD_NUMBER: _builtins.int
+    since: _builtins.int
+    """In Unix seconds. The answer has the day of `since`, and the later ones that begin before `until`."""
+    until: _builtins.int
+    def __init__(
+        self,
+        *,
+        since: _builtins.int = ...,
+        until: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["since", b"since", "until", b"until"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GpuTimeRequest: _TypeAlias = GpuTimeRequest  # noqa: Y015
+
+@_typing.final
+class GpuDay(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OWNER_FIELD_NUMBER: _builtins.int
+    DAY_FIELD_NUMBER: _builtins.int
+    GPU_SECONDS_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
+    day: _builtins.int
+    """When the day begins, in Unix seconds."""
+    gpu_seconds: _builtins.int
+    def __init__(
+        self,
+        *,
+        owner: _builtins.str = ...,
+        day: _builtins.int = ...,
+        gpu_seconds: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["day", b"day", "gpu_seconds", b"gpu_seconds", "owner", b"owner"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GpuDay: _TypeAlias = GpuDay  # noqa: Y015
+
+@_typing.final
+class GpuTimeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DAYS_FIELD_NUMBER: _builtins.int
+    NEXT_SINCE_FIELD_NUMBER: _builtins.int
+    next_since: _builtins.int
+    """The `since` of the next page, or 0 after the last one."""
+    @_builtins.property
+    def days(self) -> _containers.RepeatedCompositeFieldContainer[Global___GpuDay]: ...
+    def __init__(
+        self,
+        *,
+        days: _abc.Iterable[Global___GpuDay] | None = ...,
+        next_since: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["days", b"days", "next_since", b"next_since"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GpuTimeResponse: _TypeAlias = GpuTimeResponse  # noqa: Y015
+
+@_typing.final
 class DescribeClusterRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2621,12 +2694,17 @@ class Room(_message.Message):
     GPUS_FIELD_NUMBER: _builtins.int
     CPUS_FIELD_NUMBER: _builtins.int
     MEMORY_MIB_FIELD_NUMBER: _builtins.int
+    GPU_DESCRIPTIONS_FIELD_NUMBER: _builtins.int
     gpus: _builtins.int
     """The resources that these jobs leave free."""
     cpus: _builtins.int
     memory_mib: _builtins.int
     @_builtins.property
     def running(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def gpu_descriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___GpuDescription]:
+        """Each of the free GPUs. At most 64."""
+
     def __init__(
         self,
         *,
@@ -2634,14 +2712,40 @@ class Room(_message.Message):
         gpus: _builtins.int = ...,
         cpus: _builtins.int = ...,
         memory_mib: _builtins.int = ...,
+        gpu_descriptions: _abc.Iterable[Global___GpuDescription] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpus", b"cpus", "gpus", b"gpus", "memory_mib", b"memory_mib", "running", b"running"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpus", b"cpus", "gpu_descriptions", b"gpu_descriptions", "gpus", b"gpus", "memory_mib", b"memory_mib", "running", b"running"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Room: _TypeAlias = Room  # noqa: Y015
+
+@_typing.final
+class GpuDescription(_message.Message):
+    """What the driver says about a GPU. An empty value is unknown."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MODEL_FIELD_NUMBER: _builtins.int
+    MEMORY_GB_FIELD_NUMBER: _builtins.int
+    model: _builtins.str
+    memory_gb: _builtins.int
+    """In units of 10^9 bytes."""
+    def __init__(
+        self,
+        *,
+        model: _builtins.str = ...,
+        memory_gb: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["memory_gb", b"memory_gb", "model", b"model"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GpuDescription: _TypeAlias = GpuDescription  # noqa: Y015
 
 @_typing.final
 class Machine(_message.Message):
@@ -2695,6 +2799,7 @@ class Machine(_message.Message):
     PROVIDES_FIELD_NUMBER: _builtins.int
     PACKAGES_FIELD_NUMBER: _builtins.int
     INSTANCE_FIELD_NUMBER: _builtins.int
+    GPU_DESCRIPTIONS_FIELD_NUMBER: _builtins.int
     gpus: _builtins.int
     region: _builtins.str
     """Empty if the worker does not know it."""
@@ -2718,6 +2823,10 @@ class Machine(_message.Message):
     def packages(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The versions of the Python packages that every job can import. At most 512."""
 
+    @_builtins.property
+    def gpu_descriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___GpuDescription]:
+        """Each of its GPUs. At most 64."""
+
     def __init__(
         self,
         *,
@@ -2729,10 +2838,11 @@ class Machine(_message.Message):
         provides: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         packages: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         instance: _builtins.str = ...,
+        gpu_descriptions: _abc.Iterable[Global___GpuDescription] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cached", b"cached", "evidence_types", b"evidence_types", "features", b"features", "gpus", b"gpus", "instance", b"instance", "packages", b"packages", "provides", b"provides", "region", b"region"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cached", b"cached", "evidence_types", b"evidence_types", "features", b"features", "gpu_descriptions", b"gpu_descriptions", "gpus", b"gpus", "instance", b"instance", "packages", b"packages", "provides", b"provides", "region", b"region"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

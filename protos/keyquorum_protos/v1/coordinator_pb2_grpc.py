@@ -60,6 +60,11 @@ class ClusterStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetEvidenceRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetEvidenceResponse.FromString,
                 _registered_method=True)
+        self.GpuTime = channel.unary_unary(
+                '/keyquorum.v1.Cluster/GpuTime',
+                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GpuTimeRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GpuTimeResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServicer:
@@ -102,6 +107,13 @@ class ClusterServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GpuTime(self, request, context):
+        """For how long jobs have held GPUs, by UTC day. Caller roles: owner (its own jobs), operator (all).
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -129,6 +141,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.GetEvidence,
                     request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetEvidenceRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetEvidenceResponse.SerializeToString,
+            ),
+            'GpuTime': grpc.unary_unary_rpc_method_handler(
+                    servicer.GpuTime,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GpuTimeRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GpuTimeResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -267,6 +284,33 @@ class Cluster:
             '/keyquorum.v1.Cluster/GetEvidence',
             keyquorum__protos_dot_v1_dot_coordinator__pb2.GetEvidenceRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_coordinator__pb2.GetEvidenceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GpuTime(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Cluster/GpuTime',
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.GpuTimeRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.GpuTimeResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -45,6 +45,8 @@ class ClusterStub:
     """
     GetEvidence: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetEvidenceRequest, _coordinator_pb2.GetEvidenceResponse]
     """The evidence that a release in the ledger names by its digest (docs/reference/audit.md). Caller roles: owner, operator."""
+    GpuTime: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GpuTimeRequest, _coordinator_pb2.GpuTimeResponse]
+    """For how long jobs have held GPUs, by UTC day. Caller roles: owner (its own jobs), operator (all)."""
 
 @_typing.type_check_only
 class ClusterAsyncStub(ClusterStub):
@@ -63,6 +65,8 @@ class ClusterAsyncStub(ClusterStub):
     """
     GetEvidence: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetEvidenceRequest, _coordinator_pb2.GetEvidenceResponse]  # type: ignore[assignment]
     """The evidence that a release in the ledger names by its digest (docs/reference/audit.md). Caller roles: owner, operator."""
+    GpuTime: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GpuTimeRequest, _coordinator_pb2.GpuTimeResponse]  # type: ignore[assignment]
+    """For how long jobs have held GPUs, by UTC day. Caller roles: owner (its own jobs), operator (all)."""
 
 class ClusterServicer(metaclass=_abc_1.ABCMeta):
     """Information about the cluster."""
@@ -108,6 +112,14 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_coordinator_pb2.GetEvidenceResponse, _abc.Awaitable[_coordinator_pb2.GetEvidenceResponse]]:
         """The evidence that a release in the ledger names by its digest (docs/reference/audit.md). Caller roles: owner, operator."""
+
+    @_abc_1.abstractmethod
+    def GpuTime(
+        self,
+        request: _coordinator_pb2.GpuTimeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_coordinator_pb2.GpuTimeResponse, _abc.Awaitable[_coordinator_pb2.GpuTimeResponse]]:
+        """For how long jobs have held GPUs, by UTC day. Caller roles: owner (its own jobs), operator (all)."""
 
 def add_ClusterServicer_to_server(servicer: ClusterServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

@@ -36,7 +36,6 @@ class StoreConnection:
         self._buffers = buffers or Buffers()
         self._interrupted = False
         self._http: HttpConnection | None = None
-        self._segment = memoryview(b"")
         self._sends_md5 = False
         """A bucket with Object Lock requires a checksum. Others get none, because MD5 would slow an upload down."""
 
@@ -57,14 +56,11 @@ class StoreConnection:
         return self.exchange(url, path, size, data)
 
     def read_through[T](self, url: str, path: str, size: int, use: Callable[[Iterator[memoryview]], T]) -> T:
-        """Like reading with :meth:`exchange`, but ``use`` gets the object in segments while it arrives.
-
-        They all lie in the same memory, which so stays in the processor's cache."""
-        self._segment = self._segment or memoryview(bytearray(SEGMENT_BYTES))
+        """Like reading with :meth:`exchange`, but ``use`` gets the object in segments while it arrives."""
 
         def segments(response: ArrivingResponse) -> Iterator[memoryview]:
             left = size
-            while piece := response.fill(self._segment[:left]):
+            while piece := response.view(min(left, SEGMENT_BYTES)):
                 left -= len(piece)
                 yield piece
 

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from urllib3.connection import HTTPConnection
 
 _PIECE_BYTES: Final = 256 << 10
+_READ_BYTES: Final = 1 << 20  # a segment of a block, so that it is used without a copy
 
 # urllib3 logs the URL and the headers of a malformed response, and both can hold secrets. The filter leaves the
 # messages about other requests of the same program alone.
@@ -55,7 +56,7 @@ class ArrivingResponse:
         self.status = response.status
         self.headers: Mapping[str, str] = response.headers
         # With `read`, http.client would parse the chunks. It takes the size -1 as an order to read everything.
-        self._pieces = response.stream(_PIECE_BYTES, decode_content=False)
+        self._pieces = response.stream(_READ_BYTES, decode_content=False)
         self._unread = memoryview(b"")
 
     def read(self, most: int) -> bytes:
@@ -72,6 +73,11 @@ class ArrivingResponse:
             buffer[filled : filled + len(piece)] = piece
             filled += len(piece)
         return buffer[:filled]
+
+    def view(self, size: int) -> memoryview:
+        """As :meth:`read`, but without a copy if the bytes arrive in one piece."""
+        piece = self._take(size)
+        return piece if len(piece) == size else memoryview(bytes(piece) + self.read(size - len(piece)))
 
     def _take(self, most: int) -> memoryview:
         if most and not self._unread:

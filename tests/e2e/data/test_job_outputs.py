@@ -57,6 +57,9 @@ def test_an_output_reaches_the_next_job_without_coming_home(running, client, sub
     reader = submit("sha256sum </old/weights; cat /new", data={"abroad@1": "/old", "abroad": "/new"})
     with client.result(reader) as result:
         assert result.log == digest + b"newer\n"
+    shares = client.telemetry(reader).time_shares
+    assert sum(shares.values()) == pytest.approx(1)
+    assert all(shares[step] > 0 for step in ("attestation", "data", "program"))
 
 
 def test_an_output_that_no_one_has_signed_is_deleted_with_its_job(running, client, submit):

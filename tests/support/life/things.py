@@ -4,6 +4,7 @@ Each thing has ``make``, which returns what its owner would note, and ``use``, w
 thing, because each event has a copy of the cluster. A thing that expires within a year also has ``renew``.
 """
 
+import asyncio
 import io
 import json
 import shutil
@@ -17,6 +18,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 import keyquorum
 from keyquorum import Reason
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.config import load_config, load_tls
+from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS
+from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.boards.linked import COORDINATOR, CUSTODIANS, LABELS, PASSPHRASE, WORKER
 from tests.support.cluster import eventually
 from tests.support.fakes.fake_issuer import SUBJECT, Issuer
@@ -371,6 +376,31 @@ class ResultOfRanks(Thing):
     def use(self, job):
         with self.alice.result(job) as result:
             expect((len(result.ranks), sorted(result.files.values())), (2, [b"a rank"] * 2))
+
+
+class GpuHours(Thing):
+    """No machine here has a GPU, so a connection with the worker's certificate only claims the job."""
+
+    def make(self):
+        async def claim():
+            config = load_config(self.site.folder(WORKER))
+            link = CoordinatorLink(config, self.alice.profile.roster, load_tls(config))
+            machine = pb.Machine(gpus=1, evidence_types=["sev-snp"], features=sorted(needs))
+            await link.unary(link.workers.Claim, pb.ClaimRequest(job_id=job, machine=machine))
+            await link.close()
+
+        self.site.interrupt_worker()
+        job = submit(self.site, "alice", "on-a-gpu", "", resources={"gpus": 1})
+        needs = self.alice.job(job).manifest.needs | ALWAYS
+        asyncio.run(claim())
+        self.alice.cancel(job)
+        self.site.serve_worker()
+        self.alice.delete(job)
+        return [row.as_dict() for row in self.alice.gpu_hours(by="day")]
+
+    def use(self, noted):
+        expect([row["owner"] for row in noted[:1]], ["alice"])
+        expect([row.as_dict() for row in self.alice.gpu_hours(by="day")], noted)
 
 
 class CancelledJob(Thing):

@@ -7,6 +7,7 @@
 - ``verified_epochs``: remembers verified certificates for the next status
 - ``suites``: finds the keys whose suite is withdrawn
 - ``workers``: the state of workers
+- ``gpu_time``: the GPU hours of owners' jobs
 - ``backups``: whether the custodians' backups cover every epoch
 - ``replaced_holders``: the holders of an epoch that may have left copies of its seeds
 - ``clocks``: names the machine whose clock is wrong

@@ -20,6 +20,7 @@ from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.entries.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.telemetry import (
+    TIMED_STEPS,
     Batch,
     TelemetryChain,
     TelemetryEvent,
@@ -89,6 +90,18 @@ class Telemetry:
     reason: str
     others: int
 
+    @property
+    def time_shares(self) -> dict[str, float]:
+        """How the worker's time was divided, in shares from 0 to 1: the waits for ``attestation``, ``software`` and
+        ``data``, the ``program``, and the ``rest``. It is empty until the job has ended, and under a grant that limits
+        or reviews the results."""
+        ended = next((record.values for record in self.records if record.event == "ended"), {})
+        spent = {name.removesuffix("_ms"): value for name, value in ended.items() if isinstance(value, int)}
+        if spent.get("total", 0) <= 0:
+            return {}
+        shares = {step: spent.get(step, 0) / spent["total"] for step in TIMED_STEPS}
+        return shares | {"rest": max(0.0, 1 - sum(shares.values()))}
+
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
         return {
@@ -98,6 +111,7 @@ class Telemetry:
             "complete": self.complete,
             "reason": self.reason,
             "others": self.others,
+            "time_shares": self.time_shares,
             "records": [record.as_dict() for record in self.records],
         }
 

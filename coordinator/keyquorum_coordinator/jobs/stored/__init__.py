@@ -15,6 +15,8 @@
 - ``inline_artifacts``: artifacts that travel inside other calls
 - ``block_artifacts``: signed URLs for the blocks of artifacts
 - ``live_artifacts``: live logs and checkpoints
+- ``gpu_time``: for how long each owner's jobs have held GPUs
+- ``gpu_tables``: the table of those times
 - ``ranks``: the ranks of a job on several machines
 - ``rank_tables``: the ranks of jobs on several machines
 """

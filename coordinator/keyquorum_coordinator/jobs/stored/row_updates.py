@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from sqlalchemy import bindparam, event, func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import ranks
+from keyquorum_coordinator.jobs.stored import gpu_time, ranks
 from keyquorum_coordinator.jobs.stored.ledger_entries import result_entry
 from keyquorum_coordinator.jobs.stored.live_artifacts import distrust_checkpoints, made_progress
 from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
@@ -99,6 +99,8 @@ def move(
         to, detail, error = JobState.CANCELLED, row.cancelling, None
         row.cancelling = None
     check_move(row.job_id, JobState(row.state), to)
+    if row.state in HELD and to not in HELD:
+        gpu_time.count_attempt(session, row, now)
     if to is JobState.READY and row.state in HELD:
         ranks.clear(session, row.job_id)
     if to is JobState.READY or to in FINAL:  # an attempt that is lost with the database is repeated

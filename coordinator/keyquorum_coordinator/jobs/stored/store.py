@@ -11,13 +11,14 @@ import asyncio
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import accumulate
 from weakref import WeakValueDictionary
 
 from sqlalchemy import bindparam, func, select, tuple_
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import idempotency, ranks, reports, row_updates, uncommitted
+from keyquorum_coordinator.jobs.stored import gpu_time, idempotency, ranks, reports, row_updates, uncommitted
 from keyquorum_coordinator.jobs.stored.deadlines import Deadlines
 from keyquorum_coordinator.jobs.stored.heartbeats import Heartbeats
 from keyquorum_coordinator.jobs.stored.live_artifacts import drop_pieces
@@ -40,6 +41,7 @@ from keyquorum_coordinator.storage.rows import add_row, by_key, copies
 from keyquorum_core.entries.types import JobSubmitted
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.statements import KeyCommitment
+from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.waiting import to_the_end
 
 MAX_EVENTS_PER_READ = 200
@@ -443,6 +445,10 @@ class JobStore:
     def touch(self, job_id: str, worker: str) -> None:
         """Note a sign of life from this worker about the job. It counts only if the worker holds the job."""
         self._deadlines.touch(job_id, worker)
+
+    async def gpu_time(self, owner: str | None, since: int, until: int) -> pb.GpuTimeResponse:
+        """As :func:`gpu_time.report`."""
+        return await self.database.read(partial(gpu_time.report, owner, since, until, self._now()))
 
     # -- artifacts ----------------------------------------------------------------------------------------------------
 

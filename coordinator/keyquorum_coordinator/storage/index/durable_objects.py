@@ -27,6 +27,7 @@ from sqlalchemy.orm import Mapped, Session
 
 from keyquorum_coordinator.data.sealing_tables import GrantRow
 from keyquorum_coordinator.data.tables import DataSetRow
+from keyquorum_coordinator.jobs.stored.gpu_tables import GpuDayRow
 from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.services.tables import ServiceHeaderRow, ServiceLogRow, ServiceRow
 from keyquorum_coordinator.sharing.review_tables import GrantRequestRow, HeldRow, MailboxRow
@@ -104,8 +105,10 @@ JOB: Final = DurableKind(
 )
 MAILBOX: Final = DurableKind("mailbox", "owner", (MailboxRow,))
 REQUEST: Final = DurableKind("request", "request_id", (GrantRequestRow,))
+GPU_DAY: Final = DurableKind("gpu-day", "day_id", (GpuDayRow,))
 KINDS: Final = {
-    each.name: each for each in (CHANGE, ROSTER, POLICY, EPOCH, DATA_SET, GRANT, SERVICE, JOB, MAILBOX, REQUEST)
+    each.name: each
+    for each in (CHANGE, ROSTER, POLICY, EPOCH, DATA_SET, GRANT, SERVICE, JOB, MAILBOX, REQUEST, GPU_DAY)
 }
 
 

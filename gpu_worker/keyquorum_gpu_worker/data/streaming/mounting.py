@@ -48,8 +48,9 @@ async def mount_data_set(
     until: float,
     waits: Waits,
     failed: Callable[[KeyquorumError], None],
-) -> None:
-    """Create ``target``, and serve it until it is unmounted. Removing its folder does so.
+) -> Callable[[], float]:
+    """Create ``target``, and serve it until it is unmounted. Removing its folder does so. The returned function tells
+    for how many seconds programs have waited for blocks.
 
     The files have this ``user``, ``group`` and ``mode``. None is the user or group of this process. One pass over
     mapped files leaves about ``room`` bytes of them in the kernel's cache.
@@ -109,6 +110,8 @@ async def mount_data_set(
     except BaseException:
         end()
         raise
+    before = window.stalled_seconds
+    return lambda: window.stalled_seconds - before
 
 
 def _unexpected(error: Exception) -> KeyquorumError:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import bisect
 import threading
+import time
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Future, wait
@@ -44,6 +45,9 @@ class BlockWindow:
         self._closed = threading.Event()
         self._latest = _NONE
         """Where the block of the last read begins, and its bytes. Most reads need nothing else."""
+        self.stalled_seconds = 0.0
+        """For how long any reader has waited for a block."""
+        self._stalled_until = 0.0
 
     def read(self, offset: int, size: int, abandoned: Callable[[], bool]) -> list[memoryview]:
         """The bytes, in pieces. Raises :class:`AbandonedError` once ``abandoned`` says so, or after :meth:`close`."""
@@ -106,9 +110,19 @@ class BlockWindow:
     def _wait(self, block: Future[memoryview], abandoned: Callable[[], bool]) -> memoryview:
         while True:
             try:
-                if (block.done() or wait([block], _LOOK_SECONDS).done) and block.exception() is None:
+                if (block.done() or self._stall(block)) and block.exception() is None:
                     return block.result()
             except CancelledError:
                 pass
             if abandoned() or self._closed.wait(_LOOK_SECONDS if block.done() else 0):
                 raise AbandonedError
+
+    def _stall(self, block: Future[memoryview]) -> bool:
+        """Wait a moment for a block. Returns whether it has come. Readers that wait at the same time count once."""
+        began = time.monotonic()
+        has_come = bool(wait([block], _LOOK_SECONDS).done)
+        with self._lock:
+            now = time.monotonic()
+            self.stalled_seconds += now - max(began, self._stalled_until)
+            self._stalled_until = now
+        return has_come

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError, UnavailableError
@@ -15,7 +15,7 @@ from keyquorum_gpu_worker.cluster.telemetry import TELEMETRY_SECONDS
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.jobs.environment.provider import Provider
 from keyquorum_gpu_worker.lease import boottime
-from keyquorum_gpu_worker.machine.gpus import Gpu
+from keyquorum_gpu_worker.machine.shares import MachinePart
 from keyquorum_gpu_worker.sandbox.runner import LOG_BYTES
 from keyquorum_runtime.caller.transfer import Waits
 
@@ -51,7 +51,8 @@ class Surroundings:
     telling_seconds: float = 30.0
     """How many seconds the worker tries to tell the coordinator that a lease has ended. The job was stopped before."""
     log_bytes: int = LOG_BYTES
-    gpus: tuple[Gpu, ...] = ()
+    machine: MachinePart = field(default_factory=MachinePart)
+    """What this process may give to its job."""
     beside_others: bool = False
     """Whether the worker may run other jobs at the same time."""
     draining: Callable[[], bool] = lambda: False

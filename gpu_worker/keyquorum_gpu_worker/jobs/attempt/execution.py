@@ -7,7 +7,7 @@ import io
 import signal
 import tempfile
 import threading
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from functools import partial
 from typing import BinaryIO, cast
@@ -34,6 +34,7 @@ from keyquorum_gpu_worker.jobs.environment.items import fetch_items
 from keyquorum_gpu_worker.jobs.environment.provider import Environment
 from keyquorum_gpu_worker.jobs.outcome import JobOutcome
 from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact, Unpacking, room_for_files, seal_log, seal_output
+from keyquorum_gpu_worker.jobs.time_spent import TimeSpent
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.machine.gpus import take_gpus
@@ -56,8 +57,8 @@ def head_start_for(around: Surroundings, manifest: Manifest) -> HeadStart | None
     options = manifest.options
     if manifest.software_id or options.data or "secrets" in manifest.needs or options.egress or options.nodes > 1:
         return None
-    setup = Setup(gpus=take_gpus(around.gpus, manifest.resources.gpus))
-    return HeadStart.begin(around.scratch, manifest.resources, setup)
+    setup = Setup(gpus=take_gpus(around.machine.gpus, manifest.resources))
+    return HeadStart.begin(around.scratch, around.machine.limits_for(manifest.resources), setup)
 
 
 class Execution:
@@ -94,11 +95,12 @@ class Execution:
         self.data_sets: list[SealedOutput] = []
         """The job's outputs, which the caller of :meth:`run` uploads too."""
         self._sealed_paths: list[str] = []
+        self._limits = around.machine.limits_for(documents.manifest.resources)
         self._is_private = documents.manifest.options.private
         # The coordinator's store accepts a log that is only a little larger than the output limit.
         self._log_bytes = min(around.log_bytes, (documents.manifest.resources.output_mib + 3) << 20)
 
-    async def run(self, files: ExitStack) -> dict[str, EncryptedArtifact]:
+    async def run(self, files: ExitStack, time_spent: TimeSpent) -> dict[str, EncryptedArtifact]:
         """Returns the encrypted artifacts; ``files`` closes them. Afterwards, there is no plaintext any more."""
         around, end, data = self._with, self._end, self._data
         ahead = self._head_start
@@ -110,7 +112,8 @@ class Execution:
                 stack.callback(ahead.close if ahead else folder.remove)
                 self._enter("downloading")
                 waits = around.waits(self._beat, "downloading")
-                self._documents = await revealed(around.link, self._documents, self._key, waits)
+                with time_spent.on("software"):
+                    self._documents = await revealed(around.link, self._documents, self._key, waits)
                 manifest = self._documents.manifest
                 # Without namespaces, a job can set the modes and times of its software. In the cache, they would
                 # carry data to the grantee's next job, or change what reviewed code does.
@@ -120,17 +123,24 @@ class Execution:
                 stack.callback(environment.close)
                 if folder.protection == "none":
                     around.said("the job's folder is on a disk, not in memory", {"folder": str(around.scratch)})
-                await self._unpack(folder, user, environment)
-                if data.granted:  # the installer handles the grantee's files, and the grantee gets its log
+                with time_spent.on("software"):
+                    await self._unpack(folder, user, environment)
+                    if data.granted:  # the installer handles the grantee's files, and the grantee gets its log
+                        await self._install(environment)
+                with time_spent.on("data"):
+                    await data.decrypt(self._documents, folder, user, waits, self._stop.set)
+                with time_spent.on("software"):
                     await self._install(environment)
-                await data.decrypt(self._documents, folder, user, waits, self._stop.set)
-                await self._install(environment)
                 holder = await asyncio.to_thread(self._holder, folder, files) if data.reviewers else None
                 await self._prepared(environment)
                 self._enter("running")
                 log, checkpoints = not data.restricted, not data.granted
-                async with self._interim.during(self._key, folder, user, log=log, checkpoints=checkpoints):
-                    end.take(run := await self._run(folder, user, environment))
+                async with AsyncExitStack() as saving:
+                    with time_spent.on("data"):  # this restores a checkpoint
+                        during = self._interim.during(self._key, folder, user, log=log, checkpoints=checkpoints)
+                        await saving.enter_async_context(during)
+                    with time_spent.on("program"):
+                        end.take(run := await self._run(folder, user, environment))
                     self.last_checkpoint = await self._interim.seal_last(run, folder, files)
                 self._enter("uploading")
                 await self._ended(folder)
@@ -180,7 +190,7 @@ class Execution:
         """The job's program has ended."""
 
     def _outputs(self, folder: ScratchFolder) -> JobOutputs:
-        room = self._documents.manifest.resources.output_mib << 20
+        room = self._limits.output_mib << 20
         return self._data.allowed(collect_outputs(folder, room, self._sealed_paths))
 
     async def _seal_data_sets(self, folder: ScratchFolder, files: ExitStack) -> None:
@@ -190,7 +200,7 @@ class Execution:
             return
         limits = self._data.limits_of_outputs(manifest)
         try:
-            outputs = await asyncio.to_thread(find_outputs, folder, manifest)
+            outputs = await asyncio.to_thread(find_outputs, folder, manifest, self._limits.output_mib)
             sealed = []
             for name, output in outputs.items():
                 about = describe_output(manifest, job, self._with.roster.cluster, name, limits)
@@ -270,7 +280,7 @@ class Execution:
 
     async def _run(self, folder: ScratchFolder, user: int | None, environment: Environment) -> JobRun:
         manifest = self._documents.manifest
-        setup = Setup(gpus=take_gpus(self._with.gpus, manifest.resources.gpus), mounts=self._data.mounts)
+        setup = Setup(gpus=take_gpus(self._with.machine.gpus, manifest.resources), mounts=self._data.mounts)
         if self._channel is not None:
             setup = replace(setup, egress={CHANNEL: self._channel.serve})
         # A grantee could use SIGTERM to skip a step of reviewed code, and such a job has no checkpoint to save.
@@ -282,7 +292,7 @@ class Execution:
             lambda: run_job(
                 manifest.entrypoint,
                 folder,
-                manifest.resources,
+                self._limits,
                 user=user,
                 cancelled=self._stop,
                 log_bytes=self._log_bytes,
@@ -372,7 +382,7 @@ class Execution:
             output = self._outputs(folder)
             self._end.take_outputs(output.summary, too_large=output.too_large)
             key, bound = self._sealing("result")
-            return seal_output(key, output.files, bound, sink)[0]
+            return seal_output(key, output.files, bound, sink)
 
         try:
             # The file has no name. It remains until it is closed, also when the folder has been removed.

@@ -99,7 +99,7 @@ class Interim:
 
     def _checkpoints(self, key: DerivedKey, folder: ScratchFolder) -> Checkpoints:
         documents = self._documents
-        most_bytes = documents.manifest.resources.output_mib << 20
+        most_bytes = self._with.machine.limits_for(documents.manifest.resources).output_mib << 20
         snapshots = CheckpointSnapshots(
             folder, key.purpose_key("result"), checkpoint_binding(documents.job_id), most_bytes
         )

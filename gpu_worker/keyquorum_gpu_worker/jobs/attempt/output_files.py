@@ -30,11 +30,11 @@ class OutputFiles:
         return len(self.listing) + sum(size for _, size in self.contents)
 
 
-def find_outputs(folder: ScratchFolder, manifest: Manifest) -> dict[str, OutputFiles]:
+def find_outputs(folder: ScratchFolder, manifest: Manifest, output_mib: int) -> dict[str, OutputFiles]:
     """The files of each output, by its name. Raises :class:`RefusedError`: ``NOT_FOUND``, ``BUNDLE``, ``TOO_LARGE``."""
     outputs = {name: _OutputWalk(folder, path).whole(name) for name, path in _paths(manifest).items()}
     size = sum(size for output in outputs.values() for _, size in output.contents)
-    if size > manifest.resources.output_mib << 20:
+    if size > output_mib << 20:
         message = f"the outputs are over the limit {setting('output_mib')}"
         raise RefusedError(Reason.TOO_LARGE, message, actual=f"{size} bytes")
     return outputs

@@ -41,7 +41,9 @@ class JobOutputs:
 
 
 def collect_outputs(folder: ScratchFolder, most_bytes: int, skipped: Sequence[str] = ()) -> JobOutputs:
-    """``skipped`` has the real paths of what became data sets. Raises :class:`OSError` if the notes cannot be written."""
+    """``skipped`` has the real paths of what became data sets.
+
+    Raises :class:`OSError` if the notes cannot be written."""
     found = _Collector(folder, most_bytes, skipped)
     if not found.counts:
         return JobOutputs(found.files, "", False, found.disk_failed)

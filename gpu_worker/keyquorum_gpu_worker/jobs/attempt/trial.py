@@ -85,7 +85,7 @@ def try_job(
             )
             if run.outcome == "completed":
                 try:
-                    find_outputs(folder, manifest)
+                    find_outputs(folder, manifest, resources.output_mib)
                 except RefusedError as error:
                     run = replace(run, outcome="failed", reason=error.message)
             yield run, collect_outputs(folder, resources.output_mib << 20)

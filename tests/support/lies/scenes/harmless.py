@@ -85,6 +85,8 @@ HARMLESS = [
             "drills": lambda me: me.client.drills(),
             "drill_cancel": lambda me: me.client.drill_cancel(_NO_DRILL),
             "drill_documents": lambda me: me.client.drill_documents(),
+            "gpu_hours": lambda me: me.client.gpu_hours(),
+            "job usage": printed("job usage"),
             "workers": lambda me: me.client.workers(),
             "console": _browse,
             **_commands("cluster calendar", "drill list", "key ceremonies", "worker show", "worker list"),

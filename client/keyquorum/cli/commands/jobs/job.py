@@ -567,6 +567,7 @@ def _finish(client: Client, job: str, out: Path | None, timeout: float | None, a
             "custodians": list(found.custodians),
             "ledger_decided": found.decided,
             "evidence": list(found.evidence),
+            "gpus": found.gpus and found.gpus.as_dict(),
             "ranks": [each.as_dict() for each in found.ranks],
             "development": found.development,
             "confirmed": found.confirmed,
@@ -658,6 +659,9 @@ def telemetry(
     )
     end = "complete" if found.complete else "more may follow"
     echo(f"{found.batches} batches, signed with worker key {found.worker_sha256[:16]}, {end}")
+    if shares := found.time_shares:
+        waits = ", ".join(f"{100 * shares[step]:.0f} % for {step}" for step in ("attestation", "software", "data"))
+        output.line(f"The program ran for {100 * shares['program']:.0f} % of the job's time. It waited {waits}.")
     if found.reason:
         output.line(f"The worker erased the key and the data: {found.reason}")
 

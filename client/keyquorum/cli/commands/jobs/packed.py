@@ -162,6 +162,7 @@ def unpack(
                 "job_id": found.job_id,
                 "custodians": found.custodians,
                 "development": found.development,
+                "gpus": found.gpus and found.gpus.as_dict(),
                 "ledger_decided": found.decided,
                 "saved": saved,
             }

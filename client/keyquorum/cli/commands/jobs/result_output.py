@@ -89,6 +89,9 @@ def show(result: Result, saved: Sequence[str]) -> None:
             (f"rank {rank.rank}", f"{', '.join(rank.evidence)}{simulated}, {rank.evidence_sha256[:16]}")
             for rank in result.ranks
         ]
+        rows += [(f"GPUs of rank {rank.rank}", rank.gpus) for rank in result.ranks if rank.gpus]
+    elif result.gpus:
+        rows.append(("GPUs", result.gpus))
     rows += [("note", statement.reason)] if statement.reason else []
     rows += [("doubt", f"{name}: {why}") for name, why in result.doubts.items()]
     output.table("", ("", ""), rows)

@@ -19,6 +19,7 @@ from keyquorum_gpu_worker.jobs.attempt.ranks.meeting import ENDED, READY, Meetin
 from keyquorum_gpu_worker.jobs.attempt.ranks.parts import RankParts, end_of, front_of, sealing_of
 from keyquorum_gpu_worker.jobs.environment.provider import Environment
 from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact
+from keyquorum_gpu_worker.jobs.time_spent import TimeSpent
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.sandbox.runner import JobRun
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
@@ -41,10 +42,10 @@ class RankExecution(Execution):
         self._parts = RankParts(self._with, self._documents, meeting, self._with.waits(self._beat, "uploading"))
         self._concluded = False
 
-    async def run(self, files: ExitStack) -> dict[str, EncryptedArtifact]:
+    async def run(self, files: ExitStack, time_spent: TimeSpent) -> dict[str, EncryptedArtifact]:
         await self._meeting.agreed()
         try:
-            sealed = await super().run(files)
+            sealed = await super().run(files, time_spent)
         finally:
             wipe(self._parts.log)
         if self._meeting.rank and self._data.restricted:  # only the first rank tells how the job ended

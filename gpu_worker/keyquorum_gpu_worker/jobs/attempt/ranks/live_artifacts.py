@@ -111,7 +111,7 @@ class _RankCheckpoints(Checkpoints):
         tell: Callable[[str], None],
         meeting: Meeting,
     ) -> None:
-        most_bytes = documents.manifest.resources.output_mib << 20
+        most_bytes = around.machine.limits_for(documents.manifest.resources).output_mib << 20
 
         def snapshots_of(label: bytes) -> CheckpointSnapshots:
             bound = rank_checkpoint_binding(documents.job_id, meeting.rank, label)
