@@ -186,6 +186,18 @@ guest-test: $(STAMP)
 
 # The units under systemd as process 1, the chart on a real kubelet, and the suite's jobs without namespaces
 # (docs/reference/platforms.md). It needs root.
+# tests/gpu/README.md has the variables. Jobs see the worker's own packages, so those go into a second environment.
+GPU_VENV := build/gpu-venv
+.PHONY: test-gpu gpu-tests
+test-gpu:
+	@if [ "$$KEYQUORUM_GPU_DEVICE" != cpu ] && ! ls /dev/nvidia[0-9]* >/dev/null 2>&1; then \
+		echo "This machine has no NVIDIA GPU, so nothing was tested."; \
+	else $(MAKE) --no-print-directory gpu-tests $(if $(KEYQUORUM_GPU_PYTHON),,VENV=$(GPU_VENV)); fi
+
+gpu-tests: $(STAMP)
+	$(if $(KEYQUORUM_GPU_PYTHON),,$(BIN)/pip install --quiet --disable-pip-version-check -r tests/gpu/requirements.txt)
+	$(BIN)/python -m pytest $(TEST_OPTIONS) -ra tests/gpu
+
 .PHONY: test-platform
 test-platform: test-interop
 	scripts/platform_files.sh $(if $(BASE),--base $(BASE))

@@ -23,7 +23,7 @@ from keyquorum_runtime.listeners import ports
 from tests.support.processes.distribution import ByCluster
 
 pytest_plugins = ["pytester", "tests.tiers", "tests.costs"]
-collect_ignore = ["interop", "platform"]  # they run only if they are named: make test-interop, make test-platform
+collect_ignore = ["gpu", "interop", "platform"]  # they run only if they are named, as by make test-interop
 
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 # Containers often set this. Each process of an installed or earlier release would then compile all its source again.

@@ -29,6 +29,7 @@ from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS
 from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact, seal_log, seal_output
 from keyquorum_gpu_worker.machine.description import describe
 from keyquorum_gpu_worker.machine.shares import whole_machine
+from keyquorum_gpu_worker.sandbox.scratch import choose_base
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.rpc.unverified import hint, part
@@ -87,7 +88,7 @@ class Fleet:
 
 def machine_of(config: WorkerConfig) -> pb.Machine:
     """What a worker says about itself when it claims a job."""
-    return describe(_whole_machine(), config.region, load_sources(config).types, ALWAYS)
+    return describe(_whole_machine(choose_base(config.scratch)), config.region, load_sources(config).types, ALWAYS)
 
 
 class LightWorker:

@@ -30,7 +30,7 @@ from keyquorum_gpu_worker.jobs.environment.checks import (
 from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS, Provider
 from keyquorum_gpu_worker.jobs.job import JobLostError, Surroundings, run_one
 from keyquorum_gpu_worker.jobs.outcome import LAPSED, JobEnd
-from keyquorum_gpu_worker.machine.description import describe
+from keyquorum_gpu_worker.machine.description import describe, describe_each_gpu
 from keyquorum_gpu_worker.machine.shares import whole_machine
 from keyquorum_gpu_worker.sandbox import spare
 from keyquorum_gpu_worker.sandbox.scratch import choose_base, protection_of, sweep
@@ -54,7 +54,7 @@ def check_machine(config: WorkerConfig) -> tuple[dict[str, object], list[ProbeOu
     checks = check_installers(scratch, checks)
     if (nodes := check_network(config.nodes, layers)).ok or config.nodes.wanted:
         checks.append(nodes)
-    checks += [check_gpu(scratch, gpu) for gpu in whole_machine().gpus]
+    checks += [check_gpu(scratch, gpu) for gpu in whole_machine(scratch).gpus]
     try:
         checks.append(_check_evidence(load_sources(config)))
     except KeyquorumError as error:
@@ -90,7 +90,7 @@ class Worker:
         self._tls = load_tls(config)
         self._rosters = RosterInUse(config, inherited=roster)
         self._warnings = DailyWarnings(self._log.warning)
-        self.share = whole_machine()
+        self.share = whole_machine(self._scratch)
         self._machine = describe(self.share, config.region, self._sources.types, ALWAYS)
         self._provider = Provider(
             self._scratch,
@@ -150,6 +150,8 @@ class Worker:
         results = {gpu: check_gpu(self._scratch, gpu) for gpu in self.share.gpus}
         self.share = replace(self.share, gpus=tuple(gpu for gpu, check in results.items() if check.ok))
         self._machine.gpus = len(self.share.gpus)
+        del self._machine.gpu_descriptions[:]
+        self._machine.gpu_descriptions.extend(describe_each_gpu(self.share))
         failed = [check for check in results.values() if not check.ok]
         if failed:
             cause = f"{', '.join(check.name for check in failed)}: {failed[0].detail}"
@@ -277,7 +279,7 @@ class Worker:
             provider=self._provider,
             # A job that kills this process before its first report would come back for ever, and use no attempt.
             gather_seconds=GATHER_SECONDS if self._has_run else 0.0,
-            gpus=self.share.gpus,
+            machine=self.share,
             beside_others=beside_others,
             draining=lambda: self._draining,
             said=lambda event, values: log.info(event, **values),

@@ -17,6 +17,7 @@ function parse(v, bytes) {
 }
 
 run(load("manifest-blake3"), { parse });
+run(load("manifest-gpus"), { parse });
 run(load("manifest-options"), { parse });
 run(load("manifest-outputs"), { parse });
 run(load("manifest-software"), { parse });

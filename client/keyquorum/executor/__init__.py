@@ -16,6 +16,7 @@
 - ``program``: the program of a job with one call
 - ``relay``: the program of a warm job, which holds the channel
 - ``serving``: its second process, which runs the calls
+- ``cuda_errors``: tells whether that process can still use its GPUs
 - ``variables``: loads a call, and keeps the caller's variables between calls
 - ``spawned``: stands in for the caller's script in a spawned process
 - ``executor``: the interface for the caller's threads; start reading here

@@ -57,7 +57,7 @@ class JobExecutor(Executor):
         per_machine: Sequence[str],
     ) -> None:
         project = Project(modules, per_machine, settings.job.variables, settings.job.selection(session.profile))
-        kept_bytes = min(_MAX_KEPT_BYTES, (settings.job.options["resources"].memory_mib << 20) // _KEPT_SHARE)
+        kept_bytes = min(_MAX_KEPT_BYTES, (settings.job.options["resources"].least.memory_mib << 20) // _KEPT_SHARE)
         self._snapshots = ValueSnapshots(project, kept_bytes)
         self._retries = settings.retries
         self._max_workers = settings.max_workers

@@ -54,6 +54,7 @@ class JobProcessState:
         self.unneeded: deque[int] = deque()
         """The parts that the job has, and that no call will need again."""
         self.samples = samples
+        self.had_fatal_cuda_error = False
         self._parts: weakref.WeakSet[SentValue] = weakref.WeakSet()
 
     def note_sent(self, part: SentValue) -> None:
@@ -152,6 +153,7 @@ class FrameExchange:
     async def _read_answer(self, pool: CallPool, lane: AssignedCalls) -> bool:
         frame = await self._next_answer()
         if frame.kind == FrameKind.GOODBYE:
+            self._job.had_fatal_cuda_error = frame.number == serving.FATAL_CUDA_ERROR
             return False
         call = _answered_call(lane, frame)
         if len(frame.content) > MAX_RECORD or frame.buffers:

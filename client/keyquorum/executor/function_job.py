@@ -27,7 +27,7 @@ Packages = str | Sequence[str] | os.PathLike[str]
 """Lines of a requirements.txt, or the ``Path`` of a requirements file, a lock file or a folder of wheels."""
 _PROGRAM: Final = (
     *("__init__.py", "program.py", "relay.py", "serving.py", "spawned.py"),
-    *("variables.py", "versions.py", "writer.py", "writer_libraries.py"),
+    *("cuda_errors.py", "variables.py", "versions.py", "writer.py", "writer_libraries.py"),
     *(f"inherited/{path.name}" for path in sorted(Path(__file__).with_name("inherited").glob("*.py"))),
 )
 _RESOURCES: Final = frozenset(each.name for each in fields(Resources))

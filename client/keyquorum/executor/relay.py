@@ -113,6 +113,8 @@ class _Relay:
         """Whether the running call came over the present channel."""
         self._has_caller = False
         """Whether anything came over the present channel. Before that, no one reads it."""
+        self._goodbye = 0
+        """The cause, once the child has said that it can run no further call."""
         self._kill_at: float | None = None
         self._status: int | None = None
         """The exit code of the child, once it has ended."""
@@ -148,7 +150,7 @@ class _Relay:
         # No call that is waiting now will run. The caller ends the channel when it has read that.
         with suppress(OSError):
             if self._status is None:
-                self._send(FrameKind.GOODBYE, 0)
+                self._send(FrameKind.GOODBYE, self._goodbye)
             else:
                 connection.shutdown(socket.SHUT_WR)
             connection.settimeout(_GOODBYE_SECONDS)
@@ -180,6 +182,8 @@ class _Relay:
 
     def _hand_over(self) -> bool:
         """Give the child the frames up to the next call. Returns whether the job goes on."""
+        if self._goodbye and not self._is_running:
+            return False
         while self._waiting and not self._is_running and self._status is None:
             kind, number, pieces = self._waiting.popleft()
             if kind == FrameKind.QUIT:
@@ -200,6 +204,9 @@ class _Relay:
         except EOFError:
             self._check_child(0)
             return
+        if goodbyes := [frame.number for frame in frames if frame.kind == FrameKind.GOODBYE]:
+            self._goodbye = goodbyes[0]
+            frames = [frame for frame in frames if frame.kind != FrameKind.GOODBYE]
         if any(frame.kind not in (FrameKind.VERSIONS, FrameKind.BUFFER, FrameKind.DRAWN) for frame in frames):
             self._is_running = False
             self._kill_at = None

@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Any
 
 from . import variables
+from .cuda_errors import has_fatal_error
 from .inherited import SettingError, generators
 from .inherited.comparison import PartsWantedError
 from .program import describe, run
@@ -28,6 +29,8 @@ HEADER = struct.Struct(">BQQQ")
 NUMBER = struct.Struct(">Q")
 LAST_CALL = "last-call"
 """The output file with the number of the last call that has begun."""
+FATAL_CUDA_ERROR = 1
+"""The number of a goodbye that has this cause."""
 MAX_BYTES = 1 << 30
 _JOINED_BYTES = 1 << 16
 
@@ -108,6 +111,8 @@ class CallServer:
             if versions != self._versions:
                 self._versions = versions
                 self._send((FrameKind.VERSIONS, [versions]), 0, 0.0)
+        if answer[-1][0] in (FrameKind.ERROR, FrameKind.STOPPED) and has_fatal_error():
+            self._send((FrameKind.GOODBYE, []), FATAL_CUDA_ERROR, 0.0)  # before the relay can hand over another call
         for frame in answer:
             self._send(frame, number, seconds)
 

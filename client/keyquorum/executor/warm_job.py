@@ -40,6 +40,7 @@ _QUIET_ATTEMPTS: Final = 10
 _ATTEMPT_SECONDS: Final = 0.5
 _WATCH_SECONDS: Final = 10.0
 _CANCEL_SECONDS: Final = 15.0
+_RESULT_SECONDS: Final = 5.0
 _DOUBT_SECONDS: Final = 30.0
 """How long calls wait to learn whether they had begun when their channel ended."""
 
@@ -81,6 +82,11 @@ class WarmJob:
         self._has_ended = False
         self._recipient = ""
         self._told = ""
+
+    @property
+    def why_left(self) -> str:
+        """Why :meth:`serve` has returned, unless the executor asked the job to quit."""
+        return "a call had a fatal CUDA error" if self._state.had_fatal_cuda_error else "it was idle"
 
     async def serve(self, pool: CallPool, initializer: PickledCall) -> None:
         """Returns when the job has left by itself. Raises the reason why it is of no more use."""
@@ -272,6 +278,13 @@ class WarmJob:
         worker = await session.verified(connection, manifest, partial(verify_worker, outcome, manifest, binding))
         record = await session.certified(connection, manifest.key_id, manifest.epoch)
         return Proven(manifest, worker, record.policy.lease_seconds)
+
+    async def check_gpu_usage(self) -> None:
+        """Fetch the result of a job with GPUs that has left by itself. That warns if it has never used them."""
+        if self._manifest.resources.gpus and self._has_ended and not self._state.had_fatal_cuda_error:
+            with suppress(KeyquorumError, TimeoutError, RuntimeError):  # an exiting Python starts no thread
+                async with asyncio.timeout(_RESULT_SECONDS), self._client.result(self.id):
+                    pass
 
     async def close(self) -> None:
         """Close the connection, and free the job's worker. A failure is only logged."""

@@ -11,7 +11,7 @@ import hashlib
 import hmac
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from keyquorum.cluster.arguments import wrong
@@ -24,7 +24,7 @@ from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.encoding.record_fields import write_given
+from keyquorum_core.encoding.record_fields import write_given, write_members
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.attachments import SECRETS, SOFTWARE
@@ -76,7 +76,7 @@ def content_of(files: bytes, settings: JobSettings, key_id: str, data: Mapping[s
         "regions": sorted(settings.regions),
         "evidence": sorted(settings.evidence_types),
         "purposes": sorted(settings.purposes),
-        "resources": asdict(settings.resources),
+        "resources": write_members(settings.resources),
         "data": dict(data),
         "allow_review": settings.allow_review,
         "private": settings.private,

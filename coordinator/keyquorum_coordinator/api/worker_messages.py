@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from keyquorum_coordinator.jobs.dispatching.matching import WorkerCapacity, WorkerMachine
 from keyquorum_coordinator.jobs.dispatching.workers import WorkerRecord, WorkerRegistry
+from keyquorum_core.job.gpu_choice import GpuSpec
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import to_status
 
@@ -55,6 +56,7 @@ def machine_from(request: pb.ClaimRequest) -> WorkerMachine | None:
         evidence_types=frozenset(map(_word, said.evidence_types[:16])),
         region=_word(said.region) or None,
         features=frozenset(map(_word, said.features[:64])),
+        gpu_specs=_gpu_specs(said.gpu_descriptions),
         instance=_word(said.instance),
         cached=frozenset(map(_word, said.cached[:256])),
         provides=_table(said.provides, 32, _MAX_CHECK),
@@ -64,11 +66,14 @@ def machine_from(request: pb.ClaimRequest) -> WorkerMachine | None:
 
 def room_from(request: pb.ClaimRequest) -> WorkerCapacity | None:
     room = request.room
-    return (
-        WorkerCapacity(tuple(map(_word, room.running[:256])), room.gpus, room.cpus, room.memory_mib)
-        if room.running
-        else None
-    )
+    if not room.running:
+        return None
+    running = tuple(map(_word, room.running[:256]))
+    return WorkerCapacity(running, room.gpus, room.cpus, room.memory_mib, _gpu_specs(room.gpu_descriptions))
+
+
+def _gpu_specs(described: Sequence[pb.GpuDescription]) -> tuple[GpuSpec, ...]:
+    return tuple(GpuSpec(_word(gpu.model), gpu.memory_gb) for gpu in described[:64])
 
 
 def _word(text: str) -> str:

@@ -6,6 +6,8 @@
 - ``job_name``: the encrypted name of a job
 - ``file_hash``: the digests of its files
 - ``options``: the optional members of a manifest
+- ``gpu_choice``: compares the GPUs that a job asks for with those of a machine
+- ``outputs``: the member that names the paths that become data sets
 - ``service``: the member that makes a job a long-running service
 - ``setting_kinds``: how job.toml and service.toml fill in those members
 - ``bundle``: the files of a job, as one archive

@@ -9,6 +9,7 @@ the SHA-256 of the signed payload. The constructor of :class:`Manifest` checks a
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Annotated, Final, Protocol
@@ -46,12 +47,14 @@ from keyquorum_core.encoding.record_fields import (
     write_given,
     write_members,
 )
+from keyquorum_core.encoding.setting_fields import TEXT
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.job.attachments import PRIVATE, SECRETS, SOFTWARE, ZSTD_SUFFIX
 from keyquorum_core.job.file_hash import BLAKE3
+from keyquorum_core.job.gpu_choice import GpuSpec
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.provenance import MAX_PROVENANCE, Provenance
 from keyquorum_core.job.service import MAX_SERVICE_LIFETIME, Service
@@ -137,6 +140,9 @@ _ARGUMENT: Final = FieldKind(
     f"1…{_MAX_ARGUMENT} bytes of UTF-8 without control characters",
     lambda value: _TEXT.fits(value) and len(value.encode()) <= _MAX_ARGUMENT,
 )
+_GPU_MODEL: Final = replace(
+    text("[A-Za-z0-9][A-Za-z0-9 -]{0,63}"), words="up to 64 letters, digits, spaces and hyphens, such as H100"
+)
 _EVIDENCE_TYPES: Final = sequence(one_of(frozenset(EVIDENCE_TYPES)), len(EVIDENCE_TYPES), 1, unique=True)
 _SORTED: Final = ("subjects", "regions", "evidence_types", "purposes", "provenance")
 _OPTIONS: Final = replace(
@@ -197,23 +203,70 @@ def _check_path(name: str) -> None:
         )
 
 
+class _Unset(int):
+    """A limit that the owner has not chosen. It follows ``gpus``, also through ``dataclasses.replace``."""
+
+    __slots__ = ()
+
+
+_WITHOUT_GPUS: Final = {"cpus": 1, "memory_mib": 1024, "output_mib": 256}
+_SHARE: Final = {"cpus": 1024, "memory_mib": 1 << 24, "output_mib": 1 << 20}
+"""In a job with GPUs, the largest value of a limit stands for the GPUs' share of the machine. The manifest is signed
+before the machine is known, so policies and all other readers see an upper bound."""
+
+
 @dataclass(frozen=True, slots=True)
 class Resources:
-    """The maximum resources that the job may use."""
+    """The maximum resources that the job may use.
 
-    cpus: Annotated[int, integer(1, 1024), WHOLE_NUMBER] = 1
-    """Processors."""
-    memory_mib: Annotated[int, integer(16, 1 << 24), WHOLE_NUMBER] = 1024
-    """Memory in MiB, with ``/tmp`` and ``/dev/shm``."""
+    With ``gpus``, the default of ``cpus``, ``memory_mib`` and ``output_mib`` is the GPUs' share of the worker's
+    machine. Such a field has its largest value, and :attr:`shared` names it."""
+
+    cpus: Annotated[int, integer(1, 1024), WHOLE_NUMBER] = _Unset(1)
+    """Processors. With ``gpus``, the default is [their share of the machine](jobs.md#gpus)."""
+    memory_mib: Annotated[int, integer(16, 1 << 24), WHOLE_NUMBER] = _Unset(1024)
+    """Memory in MiB, with ``/tmp``, ``/dev/shm`` and pinned memory. With ``gpus``, the default is their share."""
     gpus: Annotated[int, integer(0, 64), WHOLE_NUMBER] = 0
     """GPUs."""
     wall_seconds: Annotated[int, integer(1, MAX_LIFETIME), WHOLE_NUMBER] = 3600
     """The time that one attempt may run."""
-    output_mib: Annotated[int, integer(1, 1 << 20), WHOLE_NUMBER] = 256
-    """All files that the job writes outside ``/tmp`` and ``/dev/shm``, in MiB."""
+    output_mib: Annotated[int, integer(1, 1 << 20), WHOLE_NUMBER] = _Unset(256)
+    """All files that the job writes outside ``/tmp`` and ``/dev/shm``, in MiB. With ``gpus``, the default is their
+    share."""
+    gpu_model: Annotated[str, optional(_GPU_MODEL, ""), TEXT] = ""
+    """Words that the name of each GPU must have, such as ``H100`` or ``H100 NVL``. Default: any model."""
+    gpu_memory_gb: Annotated[int, optional(integer(1, 1 << 16), 0), WHOLE_NUMBER] = 0
+    """The least memory of each GPU, in GB (10⁹ bytes), such as ``80``. Default: any."""
 
     def __post_init__(self) -> None:
+        for name, value in (_SHARE if self.gpus else _WITHOUT_GPUS).items():
+            if isinstance(getattr(self, name), _Unset):
+                object.__setattr__(self, name, _Unset(value))
         check_members(self, "resources")
+
+    @property
+    def gpu(self) -> GpuSpec:
+        """What each GPU must be."""
+        return GpuSpec(self.gpu_model, self.gpu_memory_gb)
+
+    @property
+    def shared(self) -> frozenset[str]:
+        """The names of the limits that are the GPUs' share of the machine."""
+        return frozenset(name for name, most in _SHARE.items() if self.gpus and getattr(self, name) == most)
+
+    @property
+    def least(self) -> Resources:
+        """What a machine must have for the job. A share is never smaller than the default without GPUs."""
+        return self.with_share(_WITHOUT_GPUS)
+
+    def with_share(self, share: Mapping[str, int]) -> Resources:
+        """The limits on a machine of which the job's GPUs have this share, by the name of each limit."""
+        limits = {name: min(max(share[name], _WITHOUT_GPUS[name]), _SHARE[name]) for name in self.shared}
+        return replace(self, **limits)  # type: ignore[arg-type]
+
+    def __str__(self) -> str:
+        values = write_members(self) | dict.fromkeys(self.shared, "by the GPUs' share")
+        return ", ".join(f"{name} {value}" for name, value in values.items())
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,6 +308,8 @@ class Manifest:
         for name in _SORTED:  # after the check, because values of mixed types cannot be sorted
             object.__setattr__(self, name, tuple(sorted(getattr(self, name))))
         _check_subjects(self.subjects)
+        if self.resources.gpu != GpuSpec() and not self.resources.gpus:
+            raise _bad("the job has `gpu_model` or `gpu_memory_gb`, but no GPUs", "gpus = 1 or more", "gpus = 0")
         # The option keeps the job from workers of earlier releases, which know only SHA-256.
         if not self.options.apart and any(each.blake3 for each in self.subjects):
             raise _bad("a subject has a BLAKE3 digest, but no files are stored apart", "the option apart")
@@ -294,6 +349,10 @@ class Manifest:
         needs = set(self.options.needs)
         if self.options.image and self.resources.gpus:
             needs.add("cdi")
+        if self.resources.shared:
+            needs.add("gpu-share")
+        if self.resources.gpu != GpuSpec():
+            needs.add("gpu-choice")
         if self.options.private and any(each.name == SECRETS for each in self.subjects):
             needs.add("secrets")
         software = [each.name for each in self.subjects if each.name.startswith(SOFTWARE)]

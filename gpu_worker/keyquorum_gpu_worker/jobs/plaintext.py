@@ -55,7 +55,7 @@ class EncryptedArtifact:
 
 def room_for_files(folder: ScratchFolder, manifest: Manifest) -> int:
     """Free bytes for the job's files. The rest is reserved for its output. On a tmpfs, this space is memory."""
-    return max(0, free_space(folder) - (manifest.resources.output_mib << 20))
+    return max(0, free_space(folder) - (manifest.resources.least.output_mib << 20))
 
 
 def unpack(

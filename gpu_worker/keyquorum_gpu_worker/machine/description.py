@@ -22,6 +22,7 @@ def describe(share: MachinePart, region: str, evidence_types: Iterable[str], fea
     }
     return pb.Machine(
         gpus=len(share.gpus),
+        gpu_descriptions=describe_each_gpu(share),
         evidence_types=evidence_types,
         region=region,
         features=sorted(features),
@@ -29,6 +30,10 @@ def describe(share: MachinePart, region: str, evidence_types: Iterable[str], fea
         packages=_packages(),
         instance=secrets.token_hex(8),
     )
+
+
+def describe_each_gpu(share: MachinePart) -> list[pb.GpuDescription]:
+    return [pb.GpuDescription(model=gpu.model, memory_gb=gpu.memory_gb) for gpu in share.gpus]
 
 
 def _packages() -> dict[str, str]:

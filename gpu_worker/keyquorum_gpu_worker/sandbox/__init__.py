@@ -2,6 +2,7 @@
 
 - ``runner``: runs one job and collects its log
 - ``limits``: measures a running job
+- ``gpu_usage``: whether a job uses its GPUs, and which host memory their driver holds
 - ``specification``: chooses a job's user, command, variables and files
 - ``launcher``: the child process that confines itself and becomes the job
 - ``spare``: starts launchers, as copies of one that waits

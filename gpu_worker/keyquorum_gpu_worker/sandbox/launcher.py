@@ -307,6 +307,7 @@ class _Launcher:
             metadata=metadata,
             attributes=bool(self._layers["namespaces"]),
             sockets=self._own_network,
+            own_processes=bool(self._layers["namespaces"]),
             supervised=self._handlers,
         )
         if self._handlers:

@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 
 from keyquorum_core.job.manifest import Resources
 from keyquorum_core.times import duration
+from keyquorum_gpu_worker.sandbox.gpu_usage import driver_memory, may_use_gpu
 from keyquorum_gpu_worker.sandbox.namespaces import private_bytes_used
 from keyquorum_gpu_worker.sandbox.processes import Usage, exact_memory, usage_of
 from keyquorum_gpu_worker.sandbox.scratch import MAX_DEPTH, ScratchFolder, measure
@@ -32,6 +33,8 @@ _HEADROOM = 0.25
 """The share of a limit by which a job that has exceeded it may still grow, because saving its state takes room."""
 _SHARE = 0.005
 _LONGEST_PAUSE = 30.0
+_GPU_LOOKS = 10
+"""After fewer looks, a program may have used its GPUs between two of them."""
 _CANCELLED = ("cancelled", "the job was cancelled or given to another worker")
 
 
@@ -89,6 +92,10 @@ class Watch:
         self._written = self._saved = self._files = 0
         self._counted_twice = 0
         self._exact_at = 0.0
+        self._looks = 0
+        self._has_used_gpu = False
+        self._driver_bytes = self._file_bytes = 0
+        self._driver_at = 0.0
         self.started = time.monotonic()
         self.verdict: tuple[str, str] | None = None
 
@@ -96,6 +103,11 @@ class Watch:
     def must_kill(self) -> bool:
         """Whether the job has no grace period left."""
         return time.monotonic() >= self._kill_at
+
+    @property
+    def left_gpus_unused(self) -> bool:
+        """Whether the job has GPUs, and was watched long enough without using them."""
+        return self._resources.gpus > 0 and self._looks >= _GPU_LOOKS and not self._has_used_gpu
 
     def look(self, pids: list[int]) -> None:
         """Measure the job whose processes these are."""
@@ -115,6 +127,10 @@ class Watch:
             return
         private = private_bytes_used(pids)
         used = usage_of(pids, private, str(self._folder.served / "shm"))
+        self._looks += 1
+        # At the first look, the job's first process can still be the launcher, which hides its mappings.
+        if limits.gpus and self._looks > 1 and not self._has_used_gpu:
+            self._has_used_gpu = may_use_gpu(pids)
         memory = self._memory(pids, used, private)
         if self._count_is_due():
             self._count_files()
@@ -148,6 +164,8 @@ class Watch:
             self._kill_at = -math.inf  # it cannot be measured
             return most + 1
         estimate = resident + sum(private.values()) + served.size + sum(used.shared_files.values())
+        if self._resources.gpus:
+            estimate += self._driver_memory(pids, used, most - estimate + self._counted_twice)
         if estimate <= most:
             return estimate
         if estimate - self._counted_twice > most or time.monotonic() >= self._exact_at:
@@ -155,6 +173,15 @@ class Watch:
             self._counted_twice = resident - exact_memory(pids, private, used.shared_files)
             self._exact_at = _next_time(began)
         return max(0, estimate - self._counted_twice)
+
+    def _driver_memory(self, pids: list[int], used: Usage, room: int) -> int:
+        """The driver's pages are among those of mapped files, so they can have grown only as much as those."""
+        grown = used.mapped_file_bytes - self._file_bytes
+        if self._driver_bytes + max(0, grown) > room or time.monotonic() >= self._driver_at:
+            began = time.thread_time()
+            self._driver_bytes, self._file_bytes = driver_memory(pids), used.mapped_file_bytes
+            self._driver_at = _next_time(began)
+        return self._driver_bytes
 
     def _count_is_due(self) -> bool:
         now = os.statvfs(self._folder.path)

@@ -34,12 +34,12 @@ def spare_memory(meminfo: Path = _MEMINFO, cgroup: Path = _CGROUP) -> int:
 def free_space(folder: ScratchFolder) -> int:
     """The bytes that can still be written to a folder."""
     free = folder.free_bytes()
-    return max(0, min(free, spare_memory())) if _is_in_memory(folder.path.parent) else free
+    return max(0, min(free, spare_memory())) if is_in_memory(folder.path.parent) else free
 
 
 def lacks_memory(folder: Path, size: int) -> bool:
     """Whether ``folder`` is in memory, and ``size`` more bytes would take some of the reserve."""
-    return _is_in_memory(folder) and spare_memory() < size
+    return is_in_memory(folder) and spare_memory() < size
 
 
 def require_memory(folder: Path) -> None:
@@ -53,7 +53,7 @@ def require_memory(folder: Path) -> None:
 
 
 @lru_cache(maxsize=16)
-def _is_in_memory(folder: Path) -> bool:
+def is_in_memory(folder: Path) -> bool:
     return file_system_of(folder) in ("tmpfs", "ramfs")
 
 

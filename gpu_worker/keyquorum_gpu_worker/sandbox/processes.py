@@ -36,6 +36,8 @@ class Usage:
     """Size of deleted files that are still open."""
     shared_files: dict[tuple[int, int], int]
     """The sizes of such files in a served /dev/shm, by device and inode. They count as memory instead."""
+    mapped_file_bytes: int
+    """The resident pages of mapped files and devices, which ``memory_bytes`` leaves out."""
 
 
 def children_of(pid: int) -> list[int]:
@@ -102,7 +104,7 @@ def _walk(find: Callable[[int], list[int]], pid: int, most: float = math.inf) ->
 
 def usage_of(pids: Collection[int], counted: Collection[int], shared: str = "") -> Usage:
     """``counted`` are devices whose files the caller counts itself. The folder ``shared`` is the job's /dev/shm."""
-    memory = 0
+    memory = mapped = 0
     unlinked: dict[tuple[int, int], int] = {}
     in_memory: dict[tuple[int, int], int] = {}
     count = 0
@@ -111,13 +113,14 @@ def usage_of(pids: Collection[int], counted: Collection[int], shared: str = "") 
         if resident is None:
             continue
         count += 1
-        memory += resident
+        memory += resident[0]
+        mapped += resident[1]
         for file, (path, size) in _unlinked(pid).items():
             if shared and path.startswith(f"{shared}/"):
                 in_memory[file] = size
             elif file[0] not in counted:
                 unlinked[file] = size
-    return Usage(count, memory, sum(unlinked.values()), in_memory)
+    return Usage(count, memory, sum(unlinked.values()), in_memory, mapped)
 
 
 def exact_memory(pids: Collection[int], counted: Collection[int], files: Collection[tuple[int, int]] = ()) -> int:
@@ -145,21 +148,24 @@ def _own_share(pid: int, skipped: Collection[bytes]) -> int:
                 if device not in skipped and b"%s %s" % (device, inode) not in skipped:
                     kib += int(share)
     except (OSError, KeyError):
-        return _resident(pid) or 0  # the process has ended, or hides its mappings
+        return (_resident(pid) or (0, 0))[0]  # the process has ended, or hides its mappings
     return 1024 * kib
 
 
-def _resident(pid: int) -> int | None:
+def _resident(pid: int) -> tuple[int, int] | None:
+    """The bytes of the process's own pages, and those of its mapped files."""
     try:
         # As text, a carriage return in the name that the job chose would begin a line of its own.
         status = Path(f"/proc/{pid}/status").read_bytes()
     except OSError:
         return None
-    total = 0
+    own = mapped = 0
     for line in status.split(b"\n"):
         if line.startswith((b"RssAnon:", b"RssShmem:")):
-            total += 1024 * int(line.split()[1])
-    return total
+            own += 1024 * int(line.split()[1])
+        elif line.startswith(b"RssFile:"):
+            mapped = 1024 * int(line.split()[1])
+    return own, mapped
 
 
 def _unlinked(pid: int) -> dict[tuple[int, int], tuple[str, int]]:

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.gpu_choice import UNUSED_GPUS
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.sandbox import kernel, spare
 from keyquorum_gpu_worker.sandbox.early_start import HeadStart
@@ -245,6 +246,8 @@ def _drain(log: int, output: _Output) -> None:
 
 def _conclude(output: _Output, events: _Events, watch: Watch, seconds: float, survivors: list[int]) -> JobRun:
     log = output.finish()
+    if watch.left_gpus_unused:
+        log += UNUSED_GPUS if not log or log.endswith(b"\n") else b"\n" + UNUSED_GPUS
     if events.refused.startswith(("exec:", "folder:")):
         return JobRun("failed", 127, _NOT_STARTED + events.refused, log, events.layers, seconds)
     if events.refused or (not events.jailed and watch.verdict is None):

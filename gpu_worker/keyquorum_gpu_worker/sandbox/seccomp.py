@@ -28,6 +28,7 @@ Table = dict[str, tuple[int | None, int | None]]
 """System call → its numbers on x86_64 and aarch64, or None if it does not exist there."""
 
 _SOCKET = (41, 198)
+_PIDFD_GETFD = (438, 438)
 SOCKETS: Table = {
     "socket": _SOCKET,
     "connect": (42, 203),
@@ -46,7 +47,7 @@ DENIED: Table = {
     "process_madvise": (440, 440),
     "process_mrelease": (448, 448),
     "kcmp": (312, 272),
-    "pidfd_getfd": (438, 438),
+    "pidfd_getfd": _PIDFD_GETFD,
     "move_pages": (279, 239),
     "migrate_pages": (256, 238),
     # keys
@@ -290,12 +291,13 @@ def program(
     metadata: bool = True,
     attributes: bool = True,
     sockets: bool = False,
+    own_processes: bool = False,
     supervised: Collection[str] = (),
 ) -> bytes:
     """The filter as an array of ``struct sock_filter``. ``gpu`` allows memfd_create, which the CUDA driver uses.
     ``metadata`` allows the calls in :data:`MODES`, :data:`OWNERS` and :data:`WATCHES`, and prlimit for other processes.
     Without ``attributes``, extended attributes cannot be changed. ``sockets`` allows the calls in :data:`SOCKETS`.
-    Those in ``supervised`` go to the supervisor."""
+    Those in ``supervised`` go to the supervisor. ``own_processes`` says that the job has a process namespace."""
     audit, column = _ARCHITECTURES[machine]
     refuse, hide = _return(_ERRNO | errno.EPERM), _return(_ERRNO | errno.ENOSYS)
     out = [
@@ -325,6 +327,10 @@ def program(
             # MSG_FASTOPEN connects without connect().
             connects = _instruction(_ANY_BIT, _MSG_FASTOPEN, 0, 1)
             judge(send[column], _instruction(_LOAD, _low(flags)), connects, refuse, _return(_ALLOW))
+    if gpu and own_processes:
+        # PyTorch shares expandable segments of GPU memory like this. The job can name only its own processes and its
+        # supervisor, which the kernel protects because it is not dumpable.
+        judge(_PIDFD_GETFD[column], _return(_ALLOW))
     tables = [(DENIED, refuse), (HIDDEN, hide)]
     if "socket" in supervised:
         tables.append(({name: SOCKETS[name] for name in ("accept", "accept4")}, _return(_ALLOW)))
@@ -391,14 +397,26 @@ class _SockFprog(ctypes.Structure):
 
 
 def install(
-    *, gpu: bool, metadata: bool, sockets: bool, attributes: bool = True, supervised: Collection[str] = ()
+    *,
+    gpu: bool,
+    metadata: bool,
+    sockets: bool,
+    attributes: bool = True,
+    own_processes: bool = False,
+    supervised: Collection[str] = (),
 ) -> int:
     """Install the filter for this process and its future children. This needs no_new_privs. Raises :class:`OSError`.
 
     Returns the descriptor at which the ``supervised`` calls arrive, or -1 if there are none.
     """
     code = program(
-        architecture(), gpu=gpu, metadata=metadata, attributes=attributes, sockets=sockets, supervised=supervised
+        architecture(),
+        gpu=gpu,
+        metadata=metadata,
+        attributes=attributes,
+        sockets=sockets,
+        own_processes=own_processes,
+        supervised=supervised,
     )
     wrapped = _SockFprog(len(code) // 8, code)
     if supervised:

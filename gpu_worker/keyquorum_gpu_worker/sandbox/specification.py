@@ -164,6 +164,7 @@ def _environment(folder: ScratchFolder, resources: Resources, gpus: Mapping[int,
         out["CUDA_VISIBLE_DEVICES"] = devices if gpus is None else ",".join(gpus.values())
         out["CUPY_CACHE_DIR"] = str(folder.tmp / "cupy")
         out["TRITON_CACHE_DIR"] = str(folder.tmp / "triton")  # in HOME, it would come back as a result
+        out["CUDA_CACHE_PATH"] = str(folder.tmp / "cuda")  # the same for the kernels that the driver compiles
     else:
         out["CUDA_VISIBLE_DEVICES"] = ""
     return out
@@ -178,6 +179,14 @@ def _texts(user: int | None, home: Path, addresses: Mapping[str, str]) -> dict[s
         "/etc/passwd": f"job:x:{uid}:{gid}::{home}:/bin/sh\nroot:x:0:0::/:/bin/sh\n",
         "/etc/group": f"job:x:{gid}:\nroot:x:0:\n",
     }
+
+
+def with_driver_path(environment: Mapping[str, str]) -> dict[str, str]:
+    """Add the folder in which only the worker's LD_LIBRARY_PATH finds CUDA's driver, as on Google Kubernetes Engine."""
+    folders = os.environ.get("LD_LIBRARY_PATH", "").split(":")
+    driver = [folder for folder in folders if os.path.isabs(folder) and os.path.exists(f"{folder}/libcuda.so.1")]
+    path = ":".join(filter(None, (environment.get("LD_LIBRARY_PATH"), *driver)))
+    return {**environment, "LD_LIBRARY_PATH": path} if driver else dict(environment)
 
 
 def gpu_devices(gpus: Mapping[int, str] | None) -> list[str]:
@@ -211,6 +220,8 @@ def specify(
             programs = _python_folder(setup.python, folder)
         environment["PATH"] = f"{programs}:{environment['PATH']}"
         readable += interpreter_folders()
+        if resources.gpus:
+            environment = with_driver_path(environment)
         if not inside(str(programs), readable):  # in the owner's packages, it could be a link to anywhere
             readable += (str(programs),)
     _check_mounts(list(setup.mounts), () if setup.image else (*readable, str(folder.path)))

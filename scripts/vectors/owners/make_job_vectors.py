@@ -112,6 +112,24 @@ def manifest_options() -> None:
     write("manifest-options", "Options that custodians check; docs/spec/manifest.md", vectors)
 
 
+def manifest_gpus() -> None:
+    resources = m.Resources(gpus=1, gpu_model="H100 NVL", gpu_memory_gb=80)
+    data = m.payload(dataclasses.replace(example_manifest(identity("alice")), resources=resources))
+    cases = {
+        "a chosen GPU with its share of the machine": data,
+        "a choice without GPUs": data.replace(b'"gpus":1', b'"gpus":0'),
+        "gpu_model is empty": data.replace(b'"H100 NVL"', b'""'),
+        "gpu_model has no word": data.replace(b'"H100 NVL"', b'"-"'),
+        "gpu_memory_gb is zero": data.replace(b'"gpu_memory_gb":80', b'"gpu_memory_gb":0'),
+    }
+    vectors: list[Vector] = [
+        {"name": name, "operation": "parse", "payload": b64(each), "expect": "MALFORMED"}
+        for name, each in cases.items()
+    ]
+    vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
+    write("manifest-gpus", "The choice of GPUs; docs/spec/manifest.md", vectors)
+
+
 def manifest_software() -> None:
     index, registry = "https://pypi.org/simple", "http://127.0.0.1:5000"
     options = JobOptions(packages="python-3.13", architecture="x86_64", blocks="0a" * 16, sources=(registry, index))
@@ -724,6 +742,7 @@ if __name__ == "__main__":
     make_named(
         manifest,
         manifest_blake3,
+        manifest_gpus,
         manifest_options,
         manifest_outputs,
         manifest_software,

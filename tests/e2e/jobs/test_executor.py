@@ -2,6 +2,7 @@
 
 import asyncio
 import concurrent.futures
+import ctypes
 import functools
 import importlib
 import itertools
@@ -23,6 +24,7 @@ from keyquorum.executor import job_group, serving
 from keyquorum.jobs import wait_reasons
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from tests.support.cluster import eventually, files_in
+from tests.support.fakes.nvidia_driver import build_driver
 from tests.support.software import write
 
 pytestmark = pytest.mark.slow
@@ -367,6 +369,26 @@ def test_calls_learn_from_the_events_that_their_waiting_job_was_cancelled(client
         eventually(lambda: "GPU" in caplog.text, "the job waits")
         client.cancel(job)
         assert "cancelled" in future.exception(30).message
+
+
+def fail_on_gpu(driver, status):
+    with open(f"/tmp/driver-{status}.so", "wb") as file:
+        file.write(driver)
+    ctypes.CDLL(file.name)
+    ctypes.CDLL("libcuda.so.1").imitate_error(status)
+    raise RuntimeError(f"CUDA error {status}")
+
+
+def test_calls_after_a_fatal_cuda_error_get_a_new_job(client, tmp_path, caplog):
+    driver, out_of_memory, failed_assertion = build_driver(tmp_path).read_bytes(), 2, 710
+    with client.executor(initializer=begin, initargs=(100,), **OPTIONS) as executor:
+        assert [executor.submit(add, 1).result(60) for _ in range(2)] == [101, 102]
+        calls = [executor.submit(fail_on_gpu, driver, out_of_memory), executor.submit(add, 1)]
+        calls += [executor.submit(fail_on_gpu, driver, failed_assertion), executor.submit(add, 1)]
+        assert [str(call.exception(60)) for call in calls[::2]] == ["CUDA error 2", "CUDA error 710"]
+        assert [call.result(60) for call in calls[1::2]] == [103, 101]
+    assert len(executor.jobs) == 2
+    assert "a call had a fatal CUDA error" in caplog.text
 
 
 def test_closing_the_client_ends_its_executor(running, client):

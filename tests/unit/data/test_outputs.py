@@ -100,7 +100,9 @@ def round_trip(folder, path, target):
     job = asking(path)
     about = describe_output(job, JOB_ID, "demo", "tuned", InheritedLimits((), ()))
     with target.with_name("body").open("w+b") as file:
-        sealed = asyncio.run(seal_data_set(find_outputs(folder, job)["tuned"], about, job, file.fileno()))
+        sealed = asyncio.run(
+            seal_data_set(find_outputs(folder, job, job.resources.output_mib)["tuned"], about, job, file.fileno())
+        )
         body = file.read()
     header = sealed.header.signed(identity("alice"))
     about = header.description
@@ -135,13 +137,13 @@ def test_an_output_that_the_job_has_not_written_is_refused(folder, tmp_path, pat
     (folder.work / "empty").mkdir()
     (folder.work / "outside").symlink_to(write(tmp_path / "host", {"secret": "of the worker"}))
     assert written_outputs(folder, asking(path)) == []
-    assert path in refused(Reason.NOT_FOUND, find_outputs, folder, asking(path)).message
+    assert path in refused(Reason.NOT_FOUND, find_outputs, folder, asking(path), JOB.resources.output_mib).message
 
 
 def test_an_output_is_whole_or_refused(folder):
     model = write(folder.work / "model", {"weights": "w"})
     (model / "tokenizer").symlink_to("/etc/passwd")
-    refused(Reason.BUNDLE, find_outputs, folder, asking("model"))
+    refused(Reason.BUNDLE, find_outputs, folder, asking("model"), JOB.resources.output_mib)
     (model / "tokenizer").unlink()
     os.truncate(model / "weights", (JOB.resources.output_mib << 20) + 1)
-    refused(Reason.TOO_LARGE, find_outputs, folder, asking("model"))
+    refused(Reason.TOO_LARGE, find_outputs, folder, asking("model"), JOB.resources.output_mib)

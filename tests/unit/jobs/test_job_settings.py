@@ -97,7 +97,7 @@ def test_ordinary_spellings_are_taken(folder):
     ("text", "words"),
     [
         ('region = "eu"', "classification.*entrypoint.*Did you mean 'regions'"),
-        ("[resources]\nmemory_gb = 4", "cpus, gpus, memory_mib"),
+        ("[resources]\nmemory_gb = 4", "cpus, .*gpus, memory_mib"),
         ('[resources]\nmemory_mib = "4GiB"', "whole number"),
         ("python = 3.10", "quotation marks"),
         ('[env]\nKEYQUORUM_OUTPUT = "/"', "do not begin with"),

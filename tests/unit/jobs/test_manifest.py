@@ -62,7 +62,14 @@ def replay(vector: signed_vectors.Vector) -> object:
 
 VECTORS = [
     each
-    for name in ("manifest", "manifest-blake3", "manifest-options", "manifest-outputs", "manifest-software")
+    for name in (
+        "manifest",
+        "manifest-blake3",
+        "manifest-gpus",
+        "manifest-options",
+        "manifest-outputs",
+        "manifest-software",
+    )
     for each in signed_vectors.load(name)["vectors"]
 ]
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from keyquorum_core.job.gpu_choice import UNUSED_GPUS
 from keyquorum_gpu_worker.sandbox.served_sockets import Loopback
 from tests.support.machines import platforms
 from tests.support.machines.platforms import PLATFORMS, check_on, run_on
@@ -128,6 +129,21 @@ def test_children_of_a_gpu_job_name_their_threads_and_write_nothing_else_in_proc
         gpus=1,
     )
     assert (run["outcome"], run["log"]) == ("completed", "cuda-thread\n")
+
+
+def test_processes_of_a_gpu_job_take_descriptors_from_each_other_but_not_from_the_supervisor() -> None:
+    code = """
+        import ctypes, os, time
+        libc = ctypes.CDLL(None)
+        libc.prctl(0x59616D61, ctypes.c_ulong(-1), 0, 0, 0)  # PR_SET_PTRACER, for kernels with Yama
+        if os.fork():
+            raise SystemExit(os.wait()[1] != 0)
+        # pidfd_open and pidfd_getfd
+        print([libc.syscall(438, libc.syscall(434, pid, 0), 1, 0) >= 0 for pid in (os.getppid(), 1)], end="")
+        time.sleep(%d)
+        """
+    assert run_on("user namespaces", code % 0)["log"] == "[False, False]"
+    assert run_on("user namespaces", code % 3, gpus=1)["log"] == "[True, False]\n" + UNUSED_GPUS.decode()
 
 
 @pytest.mark.parametrize("platform", ["restricted pod", "containerd 1.6"])

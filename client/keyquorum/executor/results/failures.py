@@ -31,6 +31,8 @@ def cause_of(result: Result) -> str:
 
 def remedy_for(result: Result) -> str:
     if (option := _limit_of(result)) is not None:
+        if option in result.manifest.resources.shared:
+            return f"`{option}` was the GPUs' share of the machine. Set a larger value, or ask for more GPUs."
         return f"Raise the option `{option}`, which is {getattr(result.manifest.resources, option)}."
     return f"Read its log: keyquorum job logs {result.job_id}"
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import logging
 import os
 import reprlib
 import tempfile
@@ -19,6 +20,7 @@ from keyquorum.cluster.files.placing import place
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.jobs.folders.selection.select import first_names
 from keyquorum.jobs.outcomes.diagnosis import EGRESS_ADVICE, crash_in, last_text, shows_blocked_connection
+from keyquorum.jobs.outcomes.gpus import JobGpus, gpus_of
 from keyquorum.jobs.outcomes.piping import at_once, piped
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome
 from keyquorum_core.derivation import DerivedKey
@@ -26,12 +28,14 @@ from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, binding, plaintext_size
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
+from keyquorum_core.job.gpu_choice import UNUSED_GPUS
 from keyquorum_core.job.manifest import SMALL_BYTES, ArtifactDigest, Manifest, ResultStatement
 from keyquorum_runtime.blocks.stages import ParallelStages
 
 if TYPE_CHECKING:
     from keyquorum.data.store import DataSet
 
+_LOG = logging.getLogger("keyquorum")
 MAX_LOG = 64 << 20
 _COPY_BYTES = 1 << 20
 
@@ -109,6 +113,7 @@ class Rank:
     custodians: tuple[str, ...]
     development: bool
     proof: bytes
+    gpus: JobGpus | None = None
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON, without the proof."""
@@ -119,6 +124,7 @@ class Rank:
             "evidence_sha256": self.evidence_sha256,
             "custodians": list(self.custodians),
             "development": self.development,
+            "gpus": self.gpus and self.gpus.as_dict(),
         }
 
 
@@ -172,6 +178,12 @@ class Result:
         return tuple(sorted(item.type for item in self._outcome.evidence.items))
 
     @property
+    def gpus(self) -> JobGpus | None:
+        """The job's GPUs, and whether NVIDIA's evidence proves their model. It is None for a job without GPUs. On
+        several machines, these are the GPUs of rank 0, and :attr:`ranks` has those of each."""
+        return gpus_of(self.manifest.resources, self._outcome.evidence, development=self._outcome.leaf.development)
+
+    @property
     def ranks(self) -> tuple[Rank, ...]:
         """Every machine that ran the job, each with a verified release. Rank 0 has signed the result."""
         return tuple(
@@ -183,6 +195,7 @@ class Result:
                 custodians=each.custodians,
                 development=each.leaf.development,
                 proof=each.proof.encode(),
+                gpus=gpus_of(self.manifest.resources, each.evidence, development=each.leaf.development),
             )
             for number, each in enumerate(self._outcome.ranks)
         )
@@ -369,7 +382,21 @@ async def fetch_result(
         if files is not None:
             files.close()
         raise
-    return Result(outcome, files, bytes(log), from_cache=from_cache)
+    result = Result(outcome, files, bytes(log), from_cache=from_cache)
+    if outcome.manifest.resources.gpus and not only_log:
+        _warn_about_gpus(result)
+    return result
+
+
+def _warn_about_gpus(result: Result) -> None:
+    if UNUSED_GPUS in result.log:
+        _LOG.warning(
+            "warning: job %s reserved GPUs, but was never seen to use CUDA. Check the device that it computes on",
+            result.job_id,
+        )
+    for gpus in {result.gpus, *(rank.gpus for rank in result.ranks)}:
+        if gpus is not None and gpus.contradicts_job:
+            _LOG.warning("warning: the GPUs of job %s were %s", result.job_id, gpus)
 
 
 def _check_size(kind: str, digest: ArtifactDigest, limit: int) -> None:

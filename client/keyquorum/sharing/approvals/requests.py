@@ -151,7 +151,7 @@ def code_lines(job: manifests.Manifest) -> tuple[str, ...]:
     if job.options.private:
         lines.append("  WARNING: the manifest is private. You cannot see which command, variables and files it has.")
     if job.options.service is None:
-        lines.append(f"  resources: {write_members(job.resources)!r}")
+        lines.append(f"  resources: {job.resources}")
     else:  # an agent enforces no limits
         lines.append(f"  resources: the whole machine, {'with' if job.resources.gpus else 'without'} its GPUs")
     lines.append(f"  purposes: {', '.join(job.purposes) or 'none'}")

@@ -15,7 +15,7 @@ from keyquorum.jobs.outcomes.results import ResultFiles
 from keyquorum.sharing.reviews.code import sha256_of
 from keyquorum_core.datasets.request import GRANTED, GrantRequest, Terms
 from keyquorum_core.datasets.review import Lock
-from keyquorum_core.encoding.record_fields import write_given, write_members
+from keyquorum_core.encoding.record_fields import write_given
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.manifest import Manifest
@@ -159,7 +159,7 @@ def describe_request(terms: Terms, draft: Manifest, code: str) -> tuple[list[tup
     given = {name: value for name, value in write_given(options).items() if name not in ("data", "pins", "executables")}
     facts += [(name, json.dumps(value)) for name, value in given.items()]
     facts += [
-        ("resources", ", ".join(f"{name} {value}" for name, value in write_members(draft.resources).items())),
+        ("resources", str(draft.resources)),
         ("evidence", ", ".join(draft.evidence_types)),
         ("purposes", ", ".join(draft.purposes) or "none"),
         ("regions", ", ".join(draft.regions)),

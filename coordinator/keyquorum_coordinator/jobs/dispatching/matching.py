@@ -5,12 +5,13 @@ This only saves time: custodians decide from the worker's evidence. An unknown p
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from enum import StrEnum
 
 from keyquorum_core.job.attachments import ARCHITECTURES
+from keyquorum_core.job.gpu_choice import GPU_FEATURES, GpuSpec, describe_gpus, describe_wanted
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.shared_fields import SOURCE_FEATURE
 
@@ -56,10 +57,11 @@ class JobRequirements:
     nodes: int = 1
     start: int = 0
     """Unix seconds, if the owner has asked for a later start."""
+    gpu: GpuSpec = field(default_factory=GpuSpec)
 
     @staticmethod
     def of(manifest: Manifest) -> JobRequirements:
-        resources, options = manifest.resources, manifest.options
+        resources, options = manifest.resources.least, manifest.options
         return JobRequirements(
             gpus=resources.gpus,
             cpus=resources.cpus,
@@ -70,7 +72,12 @@ class JobRequirements:
             inputs=frozenset({manifest.software_id, *options.data_sets} - {""}),
             nodes=options.nodes,
             start=manifest.not_before + _START_MARGIN if manifest.not_before > manifest.issued_at else 0,
+            gpu=resources.gpu,
         )
+
+    def finds_gpus_in(self, gpus: Sequence[GpuSpec]) -> bool:
+        """Whether enough of these GPUs have the model and the memory that the job has chosen, if it has."""
+        return self.gpu == GpuSpec() or sum(gpu.satisfies(self.gpu) for gpu in gpus) >= self.gpus
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +93,7 @@ class WorkerMachine:
     region: str | None = None
     """The region that the worker names, or the one that custodians named when they refused it."""
     features: frozenset[str] = frozenset()
+    gpu_specs: tuple[GpuSpec, ...] = ()
     instance: str = field(default="", compare=False)
     """It changes when the worker is restarted."""
     cached: frozenset[str] = field(default=frozenset(), compare=False)
@@ -101,9 +109,11 @@ class WorkerCapacity:
     gpus: int
     cpus: int
     memory_mib: int
+    gpu_specs: tuple[GpuSpec, ...] = ()
 
     def fits(self, needs: JobRequirements) -> bool:
-        return needs.gpus <= self.gpus and needs.cpus <= self.cpus and needs.memory_mib <= self.memory_mib
+        has_gpus = needs.gpus <= self.gpus and needs.finds_gpus_in(self.gpu_specs)
+        return has_gpus and needs.cpus <= self.cpus and needs.memory_mib <= self.memory_mib
 
 
 def why_not(needs: JobRequirements, machine: WorkerMachine) -> Lack | None:
@@ -111,8 +121,9 @@ def why_not(needs: JobRequirements, machine: WorkerMachine) -> Lack | None:
     lacks = {}
     if machine.region is not None and machine.region not in needs.regions:
         lacks[Wait.REGION] = f"is in region {machine.region}, and the job allows {', '.join(needs.regions)}"
-    if machine.gpus is not None and machine.gpus < needs.gpus:
-        lacks[Wait.GPUS] = f"has {machine.gpus} GPUs, and the job needs {needs.gpus}"
+    if machine.gpus is not None and (machine.gpus < needs.gpus or not needs.finds_gpus_in(machine.gpu_specs)):
+        present = describe_gpus(machine.gpu_specs) if machine.gpu_specs else f"{machine.gpus} GPUs"
+        lacks[Wait.GPUS] = f"has {present}, and the job needs {describe_wanted(needs.gpus, needs.gpu)}"
         lacks[Wait.GPUS] += _failed_checks(machine, ["gpus"])
     short = []
     if machine.cpus is not None and machine.cpus < needs.cpus:
@@ -124,6 +135,8 @@ def why_not(needs: JobRequirements, machine: WorkerMachine) -> Lack | None:
     if machine.evidence_types is not None and (missing := needs.evidence_types - machine.evidence_types):
         lacks[Wait.EVIDENCE] = f"has no evidence of type {' and '.join(sorted(missing))}"
     missing = needs.features - machine.features
+    if Wait.GPUS in lacks:  # a newer release would not help this machine
+        missing -= GPU_FEATURES
     if sources := sorted(name.removeprefix(SOURCE_FEATURE) for name in missing if name.startswith(SOURCE_FEATURE)):
         lacks[Wait.FEATURE] = (
             f"may not download from {' and '.join(sources)} (its admin can add that to `public_sources` in "
@@ -140,6 +153,8 @@ def _settings_to_change(machine: WorkerMachine, missing: AbstractSet[str]) -> st
     offered = sorted(machine.features)
     pythons = [name.removeprefix(_PYTHON) for name in offered if name.startswith(_PYTHON)]
     processors = [name for name in offered if name in ARCHITECTURES.values()]
+    if "gpu-share" in missing:
+        return " (upgrade the worker, or set `cpus`, `memory_mib` and `output_mib` under [resources] in job.toml)"
     lines, remark = [], ""
     if pythons and any(name.startswith(_PYTHON) for name in missing):
         lines.append(f'python = "{pythons[0]}"')

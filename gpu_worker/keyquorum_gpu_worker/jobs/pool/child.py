@@ -1,5 +1,6 @@
-"""Runs one job that the pool has claimed: ``python -m keyquorum_gpu_worker.jobs.pool.child FOLDER CPU…``.
+"""Runs one job that the pool has claimed.
 
+``python -m keyquorum_gpu_worker.jobs.pool.child FOLDER MEMORY_MIB SCRATCH_MIB CPU…`` names its part of the machine.
 The job and the pool's roster come on standard input, as one line with two words of hex. The job's end goes to standard
 output as JSON. When standard input is closed, the job is stopped and given back, so it never outlives the pool.
 """
@@ -12,6 +13,7 @@ import math
 import os
 import signal
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError
@@ -44,7 +46,7 @@ async def _run(worker: Worker, job: UnverifiedValue[pb.Job]) -> None:
 
 
 def main() -> None:
-    directory, *cpus = sys.argv[1:]
+    directory, memory_mib, scratch_mib, *cpus = sys.argv[1:]
     logs.configure()
     try:
         harden()
@@ -53,7 +55,9 @@ def main() -> None:
         job_hex, _, roster_hex = sys.stdin.readline().partition(" ")
         job = as_unverified(pb.Job.FromString(bytes.fromhex(job_hex)))
         roster = Roster.parse(bytes.fromhex(roster_hex))
-        run_service(_run(Worker(load_config(Path(directory)), roster), job))
+        worker = Worker(load_config(Path(directory)), roster)
+        worker.share = replace(worker.share, memory_mib=int(memory_mib), scratch_mib=int(scratch_mib))
+        run_service(_run(worker, job))
     except KeyquorumError as error:
         logs.logger().warning("job lost", **error.as_dict())
         sys.exit(1)

@@ -13,6 +13,7 @@ from typing import Any, cast
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_gpu_worker.jobs.outcome import JobEnd
+from keyquorum_gpu_worker.machine.description import describe_each_gpu
 from keyquorum_gpu_worker.machine.shares import MachinePart
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -69,6 +70,7 @@ class JobPool:
     async def _next(self) -> UnverifiedValue[pb.Job]:
         free = self._free()
         room = pb.Room(running=list(self._shares), gpus=len(free.gpus), cpus=len(free.cpus), memory_mib=free.memory_mib)
+        room.gpu_descriptions.extend(describe_each_gpu(free))
         while True:
             try:
                 return await self._worker.claim(room=room)
@@ -81,7 +83,7 @@ class JobPool:
         try:
             return self._free().part_for(peek_manifest(hint(job).manifest).resources)
         except KeyquorumError:
-            return MachinePart((), (), 0)
+            return MachinePart()
 
     async def _run(self, job: UnverifiedValue[pb.Job], ended: Callable[[JobEnd], None]) -> None:
         said = b""
@@ -102,7 +104,7 @@ class JobPool:
     async def _in_process(self, job: UnverifiedValue[pb.Job], share: MachinePart) -> bytes:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-m", "keyquorum_gpu_worker.jobs.pool.child"),
-            *map(str, (self._directory, *share.cpus)),
+            *map(str, (self._directory, share.memory_mib, share.scratch_mib, *share.cpus)),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             env={**child_environment(), "CUDA_VISIBLE_DEVICES": ",".join(gpu.name for gpu in share.gpus)},
