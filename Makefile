@@ -101,8 +101,8 @@ flips: $(STAMP)
 OTHER_PARTS := explore years guest deploy/test_images.py
 soak: $(STAMP)
 	scripts/system_packages.sh slurmd:slurmd slurmctld:slurmctld sbatch:slurm-client munged:munge
-	$(PYTEST) $(IN_PARALLEL) --tier release $(OTHER_PARTS:%=--ignore tests/%)
 	scripts/interop_programs.sh
+	$(PYTEST) $(IN_PARALLEL) --tier release $(OTHER_PARTS:%=--ignore tests/%)
 	scripts/offline.sh $(BIN)/python -m pytest $(TEST_OPTIONS) --tier release tests/interop
 
 # 1,000 days of a cluster: restarts, renewals, and the loss of a custodian, the coordinator and an HSM.

@@ -3,7 +3,6 @@
 import json
 import signal
 import subprocess
-import sysconfig
 from pathlib import Path
 
 import pytest
@@ -12,15 +11,13 @@ from keyquorum_local.cluster import Cluster
 from tests.support import forked
 from tests.support.cluster import KEY, Running, lay_out
 from tests.support.outside.prefect import prefect
-from tests.support.outside.programs import PATIENCE, environment, program, until
+from tests.support.outside.programs import FIND_KEYQUORUM, PATIENCE, environment, program, until
 from tests.support.software import write
 
 __all__ = ["prefect"]
 pytestmark = pytest.mark.timeout(600)
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "schedulers"
-# The orchestrator's Python finds keyquorum behind its own packages.
-FIND_KEYQUORUM = f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n"
 
 
 @pytest.fixture(scope="module")

@@ -356,6 +356,23 @@ def test_the_host_cannot_choose_the_program_or_read_its_output(running, client, 
 
 
 @confined
+def test_an_update_that_crashes_after_its_start_shows_its_line_and_is_undone(running, client, tmp_path):
+    def version(program):
+        settings = 'entrypoint = "python -u main.py"\nlogs = true'
+        return describe(tmp_path / "relapsing", "relapsing", settings, files={"main.py": program})
+
+    client.service_create(version("import time; print('still serving'); time.sleep(600)"), key=KEY, until="1h")
+    with Agent(running.layout, "exec", "alice/relapsing") as agent:
+        agent.line("still serving")
+        with pytest.raises(KeyquorumError, match="Segmentation fault") as caught:
+            client.service_update(version("import ctypes, time\ntime.sleep(1)\nctypes.string_at(0)"))
+        failed = re.search(r"service logs (\w+)", caught.value.next_step)[1]
+        assert b'main.py", line 3' in b"".join(client.service_logs(failed))
+        eventually(lambda: agent.output.count("still serving") == 2, "the earlier version runs again")
+    client.service_revoke("relapsing")
+
+
+@confined
 def test_only_the_owner_reads_why_a_uv_project_has_crashed(running, client, tmp_path, capsys):
     program = """import ctypes, os, time
 def main():

@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 import time
 from contextlib import contextmanager
 from pathlib import Path
@@ -19,6 +20,8 @@ _USER_CACHE = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
 CACHE = Path(os.environ.get("KEYQUORUM_PROGRAMS") or Path(_USER_CACHE) / "keyquorum" / "programs")
 PATH = f"{CACHE / 'bin'}:{Path(sys.executable).parent}:{os.environ['PATH']}"
 PATIENCE = 180  # seconds; only a failure waits that long
+# An orchestrator's Python finds keyquorum behind its own packages.
+FIND_KEYQUORUM = f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n"
 
 
 def program(name):

@@ -5,18 +5,21 @@ import os
 import subprocess
 import sys
 import threading
+from dataclasses import replace
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from keyquorum.jobs.folders.folder import read_folder
+from keyquorum.jobs.folders.python_packages import require_known_to
 from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, WorkerMachine, why_not
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.private import split_private
 from keyquorum_gpu_worker.jobs.environment.project import project_variables
 from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS
+from tests.support.scenes.gate import gates
 from tests.support.software import pyproject, wheel, write
 
 pytestmark = pytest.mark.slow
@@ -188,3 +191,11 @@ def test_a_worker_of_release_5_gets_no_job_with_own_packages(workspace, own_pack
     needs = JobRequirements(0, 1, 1, frozenset(), (), options.needs, frozenset())
     assert why_not(needs, WorkerMachine(features=ALWAYS)) is None
     assert bool(why_not(needs, WorkerMachine(features=ALWAYS - {"project"}))) == own_packages
+
+
+def test_own_packages_are_refused_at_home_while_nodes_of_release_5_may_run(workspace, tmp_path):
+    with gates(tmp_path) as (committee, _):
+        roster = replace(committee.roster, oldest_release="0.4")
+    require_known_to(roster, read_folder(workspace, contents={"own_packages": False}).settings)
+    with pytest.raises(RefusedError, match="own_packages = false"):
+        require_known_to(roster, read_folder(workspace).settings)

@@ -57,6 +57,7 @@ def check(line: str) -> None:
     alone = getattr(here, "invoke_without_command", False)
     assert alone or words or not hasattr(here, "commands"), f"{line}: a group, not a command"
     known = {option for each in here.params for option in each.opts} | {"--help"}
+    words = words[: words.index("--")] if "--" in words else words  # the rest is a job's command
     unknown = [word for word in words if word.startswith("--") and word not in known]
     assert not unknown, f"{line}: no option {unknown}"
 

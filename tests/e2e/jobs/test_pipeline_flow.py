@@ -1,4 +1,6 @@
-"""examples/pipeline under real Prefect: a run is cancelled, repeated, and then repeated again."""
+"""examples/pipeline under real Prefect: a run is cancelled, repeated, and then repeated again.
+
+It needs a package index and Hugging Face, which the tests in tests/interop cannot reach."""
 
 import re
 import signal
@@ -8,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from keyquorum_local.cluster import Cluster
-from tests.interop.test_cancelled_runs import FIND_KEYQUORUM
 from tests.support import forked
 from tests.support.cluster import Running, lay_out
 from tests.support.outside.prefect import prefect
-from tests.support.outside.programs import PATIENCE, program, until
+from tests.support.outside.programs import FIND_KEYQUORUM, PATIENCE, program, until
 from tests.support.pipeline_example import check_out
 from tests.support.software import write
 
 __all__ = ["prefect"]
+pytestmark = pytest.mark.release_check
 
 
 @pytest.mark.timeout(600)
