@@ -17,6 +17,7 @@ from keyquorum_core.attestation.nitro.document import parse_document
 from keyquorum_core.attestation.nitro.reference import NitroReferenceValues
 from keyquorum_core.attestation.nvidia import rim
 from keyquorum_core.attestation.nvidia.certificates import read_certificates
+from keyquorum_core.attestation.nvidia.cmw import read_cmw
 from keyquorum_core.attestation.nvidia.evidence import GpuEvidence
 from keyquorum_core.attestation.nvidia.reference import NvidiaReferenceValues
 from keyquorum_core.attestation.nvidia.report import parse_report as parse_gpu_report
@@ -67,6 +68,7 @@ from tests.support.machines.google_tpm import ak_certificate
 from tests.support.vendors import azure, clouds, genuine_clouds, intel_vendor, nitro_vendor, nvidia, nvswitch
 from tests.support.vendors.coco import as_coco_json
 from tests.support.vendors.genuine import OWN, REAL, Genuine, nitro_reference_json, tdx_reference_json
+from tests.support.vendors.nvidia_cmw import cmw_of
 from tests.support.vendors.vectors import VECTORS
 
 __all__ = ["EVIDENCE"]
@@ -274,6 +276,7 @@ EVIDENCE: Sequence[Target] = (
     one_of("azure-json", [partial(AzureEvidence.parse, kind) for kind in (azure.SNP, azure.TDX)],
            lambda: enumerate(azure.item(kind).evidence for kind in (azure.SNP, azure.TDX))),
     Target("nvidia-sdk", read_list, lambda: [write_list(GpuEvidence(nvswitch.SETTINGS, (), (nvswitch.switch(0),)))]),
+    Target("nvidia-cmw", read_cmw, lambda: [cmw_of(nvswitch.switch(0))]),
     Target("google-ak", google_ak, lambda: [ak_certificate()], 4096),
     Target("tdx-runtime-log", lambda data: joined_log(tdx_logs()[0], data),
            lambda: [b'{"event":"a","payload":"YQ==","version":2}', b"INIT sha384/00\na b c",

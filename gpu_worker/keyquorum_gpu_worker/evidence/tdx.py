@@ -190,7 +190,16 @@ def cut_quote(data: bytes) -> bytes:
 
     The quote's length depends on its version, on the size of its body (version 5) and on the size of its signature
     data. Raises :class:`MalformedError` if ``data`` is too short or contains anything except for zeros after the quote.
+    An empty quote raises :class:`UnavailableError`.
     """
+    if not any(data):  # QEMU's answer without a quote service, which the kernel passes on
+        raise unavailable(
+            "the host has returned an empty TDX quote",
+            expected="a quote from the host's quote generation service",
+            actual="no quote",
+            next_step="Ask the host's admin to run Intel's quote generation service (qgsd) with a reachable PCCS, and "
+            "to name its socket in QEMU's `quote-generation-socket`.",
+        )
     version = int.from_bytes(data[:2], "little")
     at = _HEADER_BYTES + _BODY_BYTES
     if version == 5:  # a descriptor: type (u16) and size (u32) of the body

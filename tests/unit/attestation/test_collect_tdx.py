@@ -97,7 +97,6 @@ def test_another_provider_is_named(tsm: Callable[..., Tdx]) -> None:
     [
         lambda quote: quote[:-1],
         lambda quote: quote[:100],
-        lambda quote: b"",
         lambda quote: b"\x03" + quote[1:],
         lambda quote: quote + b"\x01",
         lambda quote: quote + bytes(9) + b"\x01",
@@ -113,6 +112,13 @@ def test_what_is_no_quote_is_refused(tsm: Callable[..., Tdx], change: Callable[[
 def test_quotes_of_every_layout_are_cut_to_their_length(version: int, body: int) -> None:
     quote = intel_vendor().quote(version=version, body_type=body)
     assert cut_quote(quote + bytes(300)) == quote
+
+
+@pytest.mark.parametrize("empty", [b"", bytes(8000)])
+def test_an_empty_quote_names_the_hosts_quote_service(empty: bytes) -> None:
+    with pytest.raises(UnavailableError, match="empty TDX quote") as caught:
+        cut_quote(empty)
+    assert "quote-generation-socket" in caught.value.next_step
 
 
 # The device, and the quoting service behind it

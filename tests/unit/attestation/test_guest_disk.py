@@ -3,12 +3,14 @@
 import hashlib
 import json
 import struct
+import subprocess
 import zlib
 
 import pytest
 
 from deploy.guest.disk import write_disk
 from deploy.guest.nvidia import Installer, install_files
+from deploy.images.role_files import ROOT
 from keyquorum.cli import run
 from keyquorum_core.errors import KeyquorumError, MalformedError, StateError
 from keyquorum_core.offline.measure.disk_boot import partition_event
@@ -21,6 +23,7 @@ from keyquorum_gpu_worker.guest.programs import run as run_program
 from keyquorum_gpu_worker.jobs.environment.driver import parse_driver
 from tests.support.machines.firmware import pe_image
 from tests.support.machines.guest import partition_table, small_volume, stub, unified
+from tests.support.software import write
 from tests.support.vendor import read_reference
 
 VOLUME = json.dumps(json.loads(small_volume()), sort_keys=True).encode()
@@ -185,6 +188,26 @@ def test_an_old_or_incomplete_driver_is_refused(tmp_path):
     (unpacked_driver(tmp_path / "new", "590.48.01") / "firmware/gsp_ga10x.bin").unlink()
     with pytest.raises(MalformedError, match="no gsp_ga10x"):
         install_files(tmp_path / "new", tmp_path / "b")
+
+
+@pytest.mark.parametrize(
+    ("classes", "parameter"),
+    [
+        (["030200"], "NVreg_NvLinkDisable=1"),
+        (["030000", "040300"], "NVreg_NvLinkDisable=1"),
+        (["030200", "030200"], ""),
+        (["030200", "068000"], ""),
+    ],
+    ids=["one GPU", "with audio", "two GPUs", "with a switch"],
+)
+def test_only_a_gpu_that_is_alone_gets_no_nvlink(tmp_path, classes, parameter):
+    for number, (vendor, kind) in enumerate([("1234", "030000"), *(("10de", kind) for kind in classes)]):
+        files = {"vendor": f"0x{vendor}\n", "class": f"0x{kind}\n"}
+        write(tmp_path / f"sys/bus/pci/devices/0000:0{number}:00.0", files)
+    part = (ROOT / "deploy/guest/init-nvidia").read_text().replace("/new/", f"{tmp_path}/")
+    stubs = 'mkdir() { :; }; ln() { :; }; module_failed() { :; }; load() { echo "${1##*/}:$parameter"; }; parameter='
+    loaded = subprocess.run(["/bin/sh", "-euc", f"{stubs}\n{part}"], capture_output=True, text=True, check=True).stdout
+    assert loaded.split() == [f"nvidia.ko:{parameter}", "nvidia-uvm.ko:"]
 
 
 def test_only_the_pinned_installer_is_used(tmp_path):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 
 from keyquorum_core.attestation.nvidia.certificates import read_certificates
+from keyquorum_core.attestation.nvidia.cmw import read_cmw
 from keyquorum_core.attestation.nvidia.evidence import MAX_GPUS, GpuEvidence, ShownGpu
 from keyquorum_core.attestation.nvidia.report import MAX_REPORT_BYTES, parse_exchange
 from keyquorum_core.encoding import jcs
@@ -13,19 +14,21 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 _WHAT = "evidence of NVIDIA's SDK"
 _PEM = b"-----BEGIN CERTIFICATE-----\n%b-----END CERTIFICATE-----\n"
-_ARCHITECTURES = ("HOPPER", "BLACKWELL", "LS10")
+_ARCHITECTURES = ("HOPPER", "BLACKWELL", "RUBIN", "LS10")
 
 
 def looks_like_list(data: bytes) -> bool:
-    """Whether a file seems to be such a list. Use it only to sort files: it verifies nothing."""
-    return data.lstrip()[:1] == b"["
+    """Whether a file seems to be such a list, or a CMW file. Use it only to sort files: it verifies nothing."""
+    return data.lstrip()[:1] in (b"[", b"{")
 
 
 def read_list(data: bytes) -> tuple[list[ShownGpu], list[ShownGpu]]:
-    """The GPUs and the switches in a list of at most 1 MiB.
+    """The GPUs and the switches in a list or a CMW file of at most 1 MiB.
 
     Raises :class:`MalformedError`, and :class:`RefusedError` ``BINDING`` if a report has another nonce than its entry.
     """
+    if data.lstrip()[:1] == b"{":
+        return read_cmw(data)
     gpus: list[ShownGpu] = []
     switches: list[ShownGpu] = []
     listed = Fields({"devices": loads(data, _WHAT, max_depth=2)}, _WHAT)

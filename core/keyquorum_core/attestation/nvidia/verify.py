@@ -11,7 +11,7 @@
 4. the firmware's key signed request and response; r and s have 48 bytes each, big-endian     ``SIGNATURE``
 5. if the report contains a digest of the firmware (FWID), it equals the one in the firmware's certificate
                                                                                             ``MEASUREMENT``
-6. the report's architecture belongs to the chip in the certificates                              ``CHAIN``
+6. the report's architecture is known, and belongs to the chip in the certificates    ``UNSUPPORTED``, ``CHAIN``
 
 :func:`check_golden` makes these checks on a genuine report and genuine RIMs (reference integrity manifests):
 
@@ -165,6 +165,15 @@ def verify(report: bytes, chain: Sequence[bytes], *, pinned_roots: Collection[st
     parsed = parse_report(report)
     device = signer(parsed, parsed.fwid, chain, pinned_roots, now)
     family = _ARCHITECTURES.get(parsed.architecture)
+    if family is None and not device.chip.startswith(tuple(_ARCHITECTURES.values())):
+        raise RefusedError(
+            Reason.UNSUPPORTED,
+            "the report is genuine, but this release cannot appraise GPUs of its architecture",
+            expected="Hopper or Blackwell",
+            actual=f"chip {device.chip}, architecture {parsed.architecture:#x}",
+            next_step="Use a Hopper or Blackwell GPU.",
+            details={"verified": "true"},
+        )
     if family is None or not device.chip.startswith(family):
         raise RefusedError(
             Reason.CHAIN,

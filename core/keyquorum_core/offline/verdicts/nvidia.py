@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from keyquorum_core.attestation.evidence import NVIDIA_GPU, NVIDIA_SWITCH
 from keyquorum_core.attestation.findings import AppraisalFinding, attempt, finding
@@ -45,7 +45,7 @@ def judge_nvidia_gpu(
     expected_nonce: bytes | None = None,
     kind: str = NVIDIA_GPU,
 ) -> EvidenceVerdict:
-    """Judge a report (raw, hex or base64), or a list from NVIDIA's SDK, at ``now``. Never raises.
+    """Judge a report (raw, hex or base64), or a file from NVIDIA's SDK, at ``now``. Never raises.
 
     ``kind`` is ``nvidia-gpu`` or ``nvidia-switch``. The claims are those of the first device of this kind. If there are
     several devices, ``gpus`` and ``switches`` contain the claims of each.
@@ -70,10 +70,10 @@ def judge_nvidia_gpu(
     others = [each for each in endorsements if not looks_like_rim(each) and not looks_like_ocsp(each)]
     try:
         of_gpus, of_switches = _shown(kind, evidence, others)
-        gpus = tuple(verify(each.report, each.chain, pinned_roots=device_roots, now=now) for each in of_gpus)
         switches = tuple(
             verify_switch(each.report, each.chain, pinned_roots=device_roots, now=now) for each in of_switches
         )
+        gpus = _verified_gpus(of_gpus, device_roots, now)
         devices = gpus + switches
         rims = [verify_rim(each, pinned_roots=rim_roots, now=now) for each in manifests]
         chains = [*(each.device.chain for each in devices), *(each.chain for each in rims)]
@@ -103,6 +103,21 @@ def judge_nvidia_gpu(
         if all(sum(map(each.is_described_by, rims)) == (2 if each in gpus else 1) for each in devices):
             claims["debug"] = "disabled"
     return judged(kind, claims, findings)
+
+
+def _verified_gpus(shown: Sequence[ShownGpu], roots: Collection[str], now: int) -> tuple[VerifiedGpu, ...]:
+    """An unsupported GPU is called genuine only if all the others are genuine too."""
+    gpus, unsupported = [], []
+    for gpu in shown:
+        try:
+            gpus.append(verify(gpu.report, gpu.chain, pinned_roots=roots, now=now))
+        except KeyquorumError as error:
+            if error.details.get("verified") != "true":
+                raise
+            unsupported.append(error)
+    if unsupported:
+        raise unsupported[0]
+    return tuple(gpus)
 
 
 def _shown(kind: str, evidence: bytes, others: Sequence[bytes]) -> tuple[list[ShownGpu], list[ShownGpu]]:
