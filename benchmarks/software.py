@@ -1,7 +1,8 @@
 """Measures what a job with a large wheel uploads: at first, after a small wheel has changed, and with a public index.
 
 The large wheel stands for PyTorch, and ``KEYQUORUM_BENCH_MIB`` sets its size. The index is on loopback. No worker takes
-these jobs, so the times are those of ``submit``. ``bytes`` counts what this process has sent to the coordinator, and
+these jobs, so the times are those of ``submit``, with pip's download from that index.
+``bytes`` counts what this process has sent to the coordinator, and
 the blocks that it has written to the store.
 """
 
@@ -50,7 +51,9 @@ def measure(scratch: Path) -> dict[str, object]:
             return {"bytes": sent, "submit_s": seconds, "small_wheel_bytes": small.stat().st_size}
 
         index.add_wheel(large)
-        write(folder, {"job.toml": f'{_SETTINGS}public_sources = ["{index.index}"]'})
+        small = wheel(folder / "wheels", "small", {})
+        write(folder, {"requirements.txt": f"--index-url {index.index}\nlarge\n./wheels/{small.name}\n"})
+        write(folder, {"job.toml": f'{_SETTINGS}packages = "requirements.txt"\npublic_sources = ["{index.index}"]'})
         public = submit()
         write(folder, {"job.toml": _SETTINGS})
         return {"mib": MIB, "public": public, "first": submit(), "one_changed": submit()}

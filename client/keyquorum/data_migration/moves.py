@@ -76,7 +76,8 @@ class Moves:
             raise StateError(
                 Reason.STATE,
                 f"the files, packages or data sets of {location.path} have changed since this version was made",
-                next_step=f"To deploy them, run `keyquorum service update {location.path}`.",
+                next_step=f"To deploy them, run `keyquorum service update {location.path}`. To keep an earlier version"
+                " of a data set, first write NAME@N in service.toml.",
             )
         await ServiceMethods(self._session).service_update(location.path, key=newest.key_id)
         return self._done

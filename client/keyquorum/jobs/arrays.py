@@ -97,6 +97,10 @@ class ArrayFolder(JobFolder):
         options = replace(self.settings.options, executables=first.executables, pins=first.pins, apart=apart)
         options = replace(options, blocks=first.blocks, sources=first.sources)
         settings = replace(self.settings, options=replace(options, folder_of=job.binding.job_id))
+        # A push must not give the rest of the array another version of a data set.
+        known = {name: first.data[mount] for name, mount in settings.data.items()}
+        prepared = tuple(entry for entry in job.manifest.provenance if entry.subject in first.data)
+        settings = replace(settings, known_data=known, prepared_data=prepared)
         files = (FolderFile.of(SHARED, shared.encode()),)
         return replace(self, files=files, settings=settings, hashed=job.manifest.subjects)
 

@@ -37,7 +37,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import JOB_ID
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.artifact import KEY_BYTES, ciphertext_size
-from keyquorum_core.job.attachments import APART, FOLDER, StoredPart, write_parts
+from keyquorum_core.job.attachments import APART, FOLDER, SOFTWARE, StoredPart, write_parts
 from keyquorum_core.job.bundle import bundle_size
 from keyquorum_core.job.manifest import Manifest, Subject
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -62,12 +62,12 @@ class _Note:
 class Apart:
     """The parts of one job. Call :meth:`plan`, :meth:`send`, :meth:`remember` after the commit, and :meth:`close`."""
 
-    def __init__(self, state_dir: Path, folder: JobFolder) -> None:
+    def __init__(self, state_dir: Path, folder: JobFolder, *, with_software: bool = False) -> None:
         self._state_dir = state_dir
         self._notes_folder = state_dir / _NOTES
         self._turns: list[UploadTurn] = []
         self._folder = folder
-        self._files = _divide(folder)
+        self._files = _divide(folder, with_software=with_software)
         self._blake3: set[str] = set()
         self._names: dict[str, str] = {}
         self._notes: dict[str, _Note] = {}
@@ -86,7 +86,9 @@ class Apart:
         """The manifest's subjects, and the settings with the option ``apart``. ``known`` has digests of other files."""
         # Grants and provenance statements name files by SHA-256.
         if not (settings.options.data or provenance):
-            self._blake3 = {file.name for files in self._files.values() for file in files}
+            kinds = ("inputs",) if settings.options.packages else self._files  # so do the indexes of packages
+            large = (file for kind in kinds for file in self._files.get(kind, ()) if file.size >= LARGE_BYTES)
+            self._blake3 = {file.name for file in large}
         # A worker that one job allows gets the part's key. So all jobs that share it must allow the same workers.
         scope = [owner.owner_identity.fingerprint, record.key_id, record.epoch, settings.classification]
         scope += [settings.export_control, settings.options.worker_images]
@@ -238,10 +240,14 @@ def _remove(paths: Sequence[Path]) -> None:
         path.unlink(missing_ok=True)
 
 
-def _divide(folder: JobFolder) -> Mapping[str, tuple[FolderFile, ...]]:
-    """The files of the part, if it is worth it. Attachments are never in it."""
-    inputs = tuple(file for file in folder.files if file.size >= LARGE_BYTES and not file.name.startswith(FOLDER))
-    if sum(file.size for file in inputs) < APART_BYTES or folder.settings.options.folder_of:
-        return {}
+def _divide(folder: JobFolder, *, with_software: bool) -> Mapping[str, tuple[FolderFile, ...]]:
+    """The files of each part that is worth it. Software is a part only for nodes that know no stored items."""
+    options = folder.settings.options
+    has_software = with_software and bool(options.packages or options.image)
+    groups = {
+        "inputs": tuple(file for file in folder.files if file.size >= LARGE_BYTES and not file.name.startswith(FOLDER)),
+        "software": tuple(file for file in folder.files if has_software and file.name.startswith(SOFTWARE)),
+    }
+    large = {kind: files for kind, files in groups.items() if sum(file.size for file in files) >= APART_BYTES}
     # A folder without attachments may use the reserved name for files of its own.
-    return {} if (folder.root / FOLDER).exists() else {"inputs": inputs}
+    return {} if options.folder_of or (large and (folder.root / FOLDER).exists()) else large

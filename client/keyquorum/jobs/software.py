@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import secrets
 import time
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
@@ -24,6 +25,7 @@ from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.folders.attachments.cache import noted_about
 from keyquorum.jobs.folders.attachments.file import FolderFile
+from keyquorum.jobs.folders.attachments.wheel_hosts import PYPI, host_of
 from keyquorum.jobs.folders.digests import digests_of
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.settings import JobSettings
@@ -32,6 +34,7 @@ from keyquorum.jobs.transfer import patient, waiting
 from keyquorum.jobs.upload_turns import UploadTurn
 from keyquorum_core.datasets.software import (
     PLAIN_BYTES,
+    SOFTWARE_SINCE,
     SoftwareBlock,
     SoftwareItem,
     SoftwareItems,
@@ -53,6 +56,7 @@ STORED_BYTES: Final = 1 << 20
 """Less software stays in the bundle, because it is sent faster than it is looked up."""
 _PART: Final = "software"
 _LOOK_UPS: Final = 8
+_LOG = logging.getLogger("keyquorum")
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -73,12 +77,16 @@ class SoftwarePlan:
         """Reads the files that have changed, and asks the public sources and, once in an epoch, the custodians."""
         has_software = settings.options.packages or settings.options.image
         files = {file.name: file for file in folder.files if has_software and file.name.startswith(SOFTWARE)}
-        if not files:
+        if files and settings.public_sources:
+            session.profile.roster.require_at_least(SOFTWARE_SINCE, "`public_sources`")
+        if not files or settings.for_older_nodes:
             return SoftwarePlan()
         digests = await _for_each(partial(_sha256, count=_counting(files.values(), progress)), files.values(), LANES)
         look_up = partial(_public_item, digests=digests, allowed=settings.public_sources)
         public = await _for_each(look_up, files.values(), _LOOK_UPS)
         items = [item for item in public.values() if item is not None]
+        if settings.public_sources and not items:
+            _LOG.warning("warning: no wheel or layer is known to come from `public_sources`, so all are uploaded")
         private = [file for file in files.values() if public[file.name] is None]
         # A service's bundle has little room, so there the other files count too.
         counted = [file for file in folder.files if not public.get(file.name)] if settings.options.service else private
@@ -224,6 +232,9 @@ def _public_item(file: FolderFile, digests: Mapping[str, str], allowed: Sequence
         return b"no" if find_wheel(index, project, digests[file.name]) is None else b"yes"
 
     for index in allowed:
+        # The question shows the package's name. That is no secret if the wheel is from this host, or from PyPI.
+        if file.hosts.isdisjoint((host_of(index), PYPI)):
+            continue
         if noted_about(file, f"listed {index} {today}", partial(is_listed, index)) == b"yes":
             return SoftwareItem(file.name, file.size, source=index)
     return None

@@ -148,11 +148,14 @@ class JobSubmission:
                 settings = await with_outputs(self._session, settings, record)
             except ClusterChangedError as error:
                 raise OutdatedError(error) from None
-        with closing(Apart(self._session.profile.state_dir, self._order.folder)) as apart:
+        apart = Apart(self._session.profile.state_dir, self._order.folder, with_software=settings.for_older_nodes)
+        with closing(apart):
+            job = await self._sign(settings, epoch, record, apart)
             try:
-                return await self._hand_in(await self._sign(settings, epoch, record, apart))
+                return await self._hand_in(job)
             except StateError as error:
-                if error.reason is Reason.NOT_FOUND and apart.borrows:  # another task has deleted its job meanwhile
+                # Another task has deleted its job meanwhile, and with it a part or the blocks that this job shares.
+                if error.reason is Reason.NOT_FOUND and (apart.borrows or job.software.secret):
                     epoch.note_job(error.details.get("job", ""))
                     raise OutdatedError(error) from None
                 raise

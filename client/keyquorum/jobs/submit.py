@@ -152,7 +152,7 @@ def prepare(
     )
     whole, private = manifest, b""
     if settings.private:
-        manifest, private = conceal(whole, settings.salt)
+        manifest, private = conceal(whole, settings.salt, show_software=settings.for_older_nodes)
     if new_key is not None:
         manifest = new_key.seal_into(manifest, owner)
         whole = replace(whole, options=replace(whole.options, sealed_key=manifest.options.sealed_key))

@@ -8,6 +8,7 @@
 - ``origin``: remembers the folder from which a service was made
 - ``folder``: reads ``service.toml`` and the files next to it
 - ``wheels``: checks its wheels before an update
+- ``sealed_wheels``: carries large wheels as a data set, for nodes of release 0.5
 - ``public_file``: what a user without membership needs to verify a service
 - ``forwarding``: gives such a user a local port
 """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import islice
 from typing import Final
 
@@ -11,8 +12,12 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.data.sealing_tables import GrantRow
+from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.services.tables import ReplicaRow, ServiceRow
 from keyquorum_coordinator.storage.database import JobRow
+from keyquorum_core.datasets.header import peek_description
+from keyquorum_core.encoding import jcs
+from keyquorum_core.errors import MalformedError
 from keyquorum_core.job.manifest import Manifest, lifetime, peek_manifest
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 
@@ -21,7 +26,12 @@ _MOST: Final = 20_000
 
 def of_cluster(unfinished: tuple[str, ...], now: int, session: Session) -> pb.ListUsesResponse:
     """For operators. ``unfinished`` are the states of jobs that count."""
-    return _page(_programs(unfinished, None, now, session))
+    page = _page(_programs(unfinished, None, now, session))
+    for digest, header in session.execute(select(DataSetRow.digest, DataSetRow.header).where(DataSetRow.complete)):
+        with suppress(MalformedError):  # the status reports a damaged header
+            if (provenance := peek_description(header).provenance) is not None:
+                page.prepared[digest] = jcs.dumps(provenance.as_json())
+    return page
 
 
 def of_data_set(owner: str, name: str, unfinished: tuple[str, ...], now: int, session: Session) -> pb.ListUsesResponse:

@@ -22,6 +22,7 @@ from keyquorum_coordinator.services.tables import ServiceRow
 from keyquorum_coordinator.storage.database import ArtifactRow, Database, JobRow
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.cache import Cache
+from keyquorum_core.datasets.body import BLOCK_BYTES
 from keyquorum_core.datasets.software import (
     MAX_LIST_BYTES,
     WRAPPED_SECRET_BYTES,
@@ -70,6 +71,10 @@ class SoftwareStore:
             await stored(self._objects.put, f"{folder}/claims/{listed}-{until}", b"claim")
             await stored(self._objects.put, list_path(owner, listed), data)
             missing = [digest for digest, size in sizes.items() if present.get(block_path(owner, digest)) != size]
+            for digest in missing:
+                # With a wrong size in its list, a member could otherwise delete a block that a service needs.
+                if block_path(owner, digest) in present and await self._sound_block(owner, digest):
+                    raise MalformedError(Reason.MALFORMED, "the list has a wrong size for a stored block")
             await self._delete(present.keys() & {block_path(owner, digest) for digest in missing})
         return missing
 
@@ -137,11 +142,19 @@ class SoftwareStore:
 
     async def read(self, owner: str, digest: bytes, size: int) -> bytes:
         """Raises :class:`StateError` (``NOT_FOUND``). A damaged block is deleted, so that the next submit sends it."""
-        data = await self._get(block_path(owner, digest), size)
-        if await asyncio.to_thread(digest_of, data) != digest:
-            await self._delete([block_path(owner, digest)] if data else [])
+        data = await self._sound_block(owner, digest)
+        if len(data) != size:
             raise _lacking()
         return data
+
+    async def _sound_block(self, owner: str, digest: bytes) -> bytes:
+        """Empty if the block is missing, or was damaged and is now deleted."""
+        path = block_path(owner, digest)
+        data = await self._get(path, BLOCK_BYTES + 1)
+        if await asyncio.to_thread(digest_of, data) == digest:
+            return data
+        await self._delete([path] if data else [])
+        return b""
 
     async def secret(self, owner: str, key_id: str) -> bytes:
         return await self._get(f"{owner_folder(owner)}/secrets/{key_id.encode().hex()}", WRAPPED_SECRET_BYTES)

@@ -260,3 +260,8 @@ def _hash(index: int, part: bytes) -> bytes:
 
 def _wrapping(parts: bytes, binding: bytes) -> AESGCM:
     return AESGCM(hkdf_sha256(parts, salt=binding, info=b"keyquorum/v1/data-set-wrap", length=32))
+
+
+def peek_description(encoded: bytes) -> DataSetDescription:
+    """The description in a header, NOT VERIFIED. Raises :class:`MalformedError`."""
+    return _Signed.peek(encoded[4 : 4 + int.from_bytes(encoded[:4], "big")]).description

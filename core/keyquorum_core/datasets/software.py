@@ -26,6 +26,8 @@ MAX_BLOCKS: Final = 32_768
 REPOSITORY: Final = r"[a-z0-9][a-z0-9._-]{0,127}(/[a-z0-9][a-z0-9._-]{0,127}){0,7}"
 
 _TAG_BYTES: Final = 16
+SOFTWARE_SINCE: Final = "0.6"
+"""The minimum cluster version from which software is stored as items, and private manifests do not name it."""
 PLAIN_BYTES: Final = BLOCK_BYTES - _TAG_BYTES
 """The bytes of a file in each of its blocks but the last."""
 _SMALLEST: Final = 4096

@@ -45,7 +45,7 @@ SHARED_KIND: Final = "folder"
 APART: Final = FOLDER + "apart"
 """In the bundle of a job with the option ``apart``: the keys of its parts. It is not a subject."""
 APART_KINDS: Final = ("inputs", "software")
-"""The artifacts that can hold files of a job apart from its bundle. Only jobs of release 0.5 have the second."""
+"""The artifacts that can hold files of a job apart from its bundle. The second is for nodes of release 0.5."""
 ITEMS: Final = FOLDER + "items"
 """In a bundle whose manifest has the option ``blocks`` or ``sources``: where its software is. It is not a subject."""
 NO_DIGEST: Final = bytes(32)

@@ -51,9 +51,13 @@ class _PrivatePart(JsonRecord):
     executables: Annotated[str, _TEXT]
 
 
-def conceal(manifest: Manifest, salt: str = "") -> tuple[Manifest, bytes]:
-    """The manifest to sign, and its private part, which is SECRET. Raises :class:`MalformedError` (``TOO_LARGE``)."""
+def conceal(manifest: Manifest, salt: str = "", *, show_software: bool = False) -> tuple[Manifest, bytes]:
+    """The manifest to sign, and its private part, which is SECRET. Raises :class:`MalformedError` (``TOO_LARGE``).
+
+    Agents of release 0.5 need ``show_software``, or they take the packages of an earlier version for this one's."""
     prepared = {entry.subject for entry in manifest.provenance}
+    if show_software:
+        prepared |= _software(manifest.subjects, manifest.options)
     subjects, options, part = split_private(manifest.entrypoint, manifest.subjects, manifest.options, salt, prepared)
     return replace(manifest, subjects=subjects, entrypoint=PRIVATE_ENTRYPOINT, options=options), part
 
@@ -91,9 +95,12 @@ def split_private(
 def _read_by_others(subjects: Iterable[Subject], options: JobOptions, salt: str) -> set[str]:
     """The scheduler reads whether there are secrets. Under a grant, custodians compare the wheels with their pins."""
     names = {SECRETS} if options.secrets else set()
-    if (options.packages or options.image) and (salt == GRANT_SALT or options.pins):
-        names.update(each.name for each in subjects if each.name.startswith(SOFTWARE))
-    return names
+    return names | _software(subjects, options) if salt == GRANT_SALT or options.pins else names
+
+
+def _software(subjects: Iterable[Subject], options: JobOptions) -> set[str]:
+    has_software = options.packages or options.image
+    return {subject.name for subject in subjects if has_software and subject.name.startswith(SOFTWARE)}
 
 
 def reveal(manifest: Manifest, data: bytes) -> Manifest:

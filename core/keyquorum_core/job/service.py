@@ -31,7 +31,7 @@ from keyquorum_core.job.setting_kinds import (
 MAX_SERVICE_LIFETIME: Final = 366 * 86400
 MAX_BUNDLE: Final = 2 << 20
 PACKAGES_MOUNT: Final = "/keyquorum-packages"
-"""The data set with the large wheels of a service that release 0.5 has made."""
+"""The data set with the large wheels of a service, below the minimum cluster version 0.6."""
 
 _PART: Final = "[A-Za-z0-9_][A-Za-z0-9._-]{0,63}"
 _SECRET: Final = replace(text(f"{_PART}(/{_PART}/{_PART})?"), words="NAME or REPOSITORY/TYPE/TAG")

@@ -6,6 +6,7 @@ afterwards.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 from pathlib import Path
@@ -13,6 +14,8 @@ from typing import Any
 
 import pytest
 
+import keyquorum.aio
+from keyquorum.admin.proposals.holdings import collect
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_local.layout import CUSTODIANS, program
 from tests.support import forked
@@ -78,6 +81,17 @@ def command(running: Running, *arguments: object) -> tuple[int, dict[str, Any]]:
     return done.returncode, facts.get("error", facts)
 
 
+def prepared_in_previews(running: Running) -> set[tuple[str, tuple[str, ...] | None]]:
+    """The columns of each data set, as `cluster plan` gives them to a new policy."""
+
+    async def holdings():
+        async with keyquorum.aio.connect(running.layout.profile) as client:
+            return await collect(client._session.connection("operator"), client.profile)
+
+    stored = (data for thing in asyncio.run(holdings()).things for data in thing.data)
+    return {(data.name, data.provenance and data.provenance.columns) for data in stored}
+
+
 def test_prepared_data_runs_where_policies_demand_it_and_nothing_else_does(
     running: Running, job: Path, tmp_path: Path
 ) -> None:
@@ -111,6 +125,7 @@ def test_prepared_data_runs_where_policies_demand_it_and_nothing_else_does(
         labels = {"key": running.key, "classification": "research"}
         client.data_push(again, name="prepared-cohort", **labels)
         client.data_push(source, name="raw-cohort", **labels)
+        assert prepared_in_previews(running) >= {("prepared-cohort", ("age", "patient")), ("raw-cohort", None)}
         submitted = client.submit(job, data={"prepared-cohort@1": "/data/cohort"}, **changes)
         assert client.result(submitted.id).files["result.json"]
         with pytest.raises(KeyquorumError, match=r"own\.prepared"):

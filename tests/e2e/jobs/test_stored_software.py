@@ -61,6 +61,15 @@ def add_settings(folder, line):
     (folder / "job.toml").write_text(f"{(folder / 'job.toml').read_text()}{line}\n")
 
 
+def publish(folder, server):
+    """Moves the large wheel to an index, from which pip then gets it. The small one stays a private file."""
+    (bulky,), (small,) = folder.glob("wheels/bulky*"), folder.glob("wheels/secretsauce*")
+    server.add_wheel(bulky := bulky.rename(folder.parent / bulky.name))
+    write(folder, {"requirements.txt": f"--index-url {server.index}\nbulky\n./wheels/{small.name}\n"})
+    add_settings(folder, 'packages = "requirements.txt"')
+    return bulky
+
+
 def blocks(team):
     """Each stored block with its inode, which a second upload would change."""
     return {path: path.stat().st_ino for path in team.running.layout.coordinator.glob("artifacts/software/*/blocks/*")}
@@ -90,6 +99,8 @@ def test_only_a_changed_wheel_is_uploaded_and_no_node_can_name_it(team, folder):
     jobs = alice.submit_array(folder, range(2), key=KEY)
     assert [path.stat().st_size for path in written_since(team, earlier)] == [SMALLEST_BLOCK]
     assert log_of(alice, jobs[1]) == "large second"
+    bundled = [path for path in team.running.layout.coordinator.glob("artifacts/jobs/**/*") if path.is_file()]
+    assert 0 < sum(path.stat().st_size for path in bundled) < 1 << 20, "no bundle has another copy of the wheels"
 
     marks = (*forms_of("secretsauce"), *forms_of(hashlib.sha256(small.read_bytes()).hexdigest()))
     assert not [path for path, data in files_in(team.running.layout.coordinator) if any(mark in data for mark in marks)]
@@ -159,29 +170,32 @@ def test_a_damaged_block_is_refused_and_uploaded_again(team, folder):
 
 
 def test_a_public_wheel_comes_from_the_index_and_then_from_the_cache(team, folder, sources):
-    alice, earlier, (bulky,) = team.client, blocks(team), folder.glob("wheels/bulky*")
-    sources.add_wheel(bulky)
+    alice, earlier, bulky = team.client, blocks(team), publish(folder, sources)
     add_settings(folder, f'public_sources = ["{sources.index}/"]')
+    assert hand_in(alice, folder).job.manifest.options.sources == (sources.index,)
     sources.files[f"/files/{bulky.name}"] = bytes(bulky.stat().st_size)
     with pytest.raises(KeyquorumError, match="different digest than in the manifest"):
         log_of(alice, alice.submit(folder, key=KEY))
 
     sources.add_wheel(bulky)
     assert log_of(alice, alice.submit(folder, key=KEY)) == "large first"
-    del sources.files[f"/files/{bulky.name}"]
     change_small_wheel(folder, "second")
+    hand_in(alice, folder)  # pip downloads again
+    del sources.files[f"/files/{bulky.name}"]
     assert log_of(alice, alice.submit(folder, key=KEY)) == "large second"
     assert blocks(team) == earlier
+    assert not [path for path in sources.asked if "secretsauce" in path]
 
 
 def test_no_source_is_used_without_the_consent_of_both_owner_and_admin(team, folder, sources):
-    alice, (bulky,) = team.client, folder.glob("wheels/bulky*")
-    sources.add_wheel(bulky)
-    sources.asked.clear()
-    assert hand_in(alice, folder).job.manifest.options.sources == ()
-    assert sources.asked == []
+    alice = team.client
     with public_sources() as other:
-        other.add_wheel(bulky)
+        sources.add_wheel(publish(folder, other))
+        assert hand_in(alice, folder).job.manifest.options.sources == ()
+        for server in (sources, other):
+            server.asked.clear()
+        assert hand_in(alice, folder, public_sources=sources.index).job.manifest.options.sources == ()
+        assert (sources.asked, other.asked) == ([], []), "no index is asked about a wheel from elsewhere"
         job = alice.submit(folder, key=KEY, public_sources=other.index)
         eventually(lambda: f"may not download from {other.index}" in alice.job(job).waits_for, "the reason")
         alice.cancel(job)
@@ -200,6 +214,22 @@ def test_a_pinned_image_comes_from_its_registry_or_else_through_home(team, tmp_p
     assert not run("direct", f'public_sources = ["{sources.registry}"]')
     assert len(run("uploaded", "")) == 3
     assert len(run("changed", "")) == 2  # the configuration and the upper layer
+
+
+def test_all_jobs_of_an_array_read_one_version_although_a_push_comes_between_them(team, tmp_path):
+    alice, job = team.client, write(tmp_path / "job", {"job.toml": LABELS, "README": ""})
+    labels = {"name": "weights", "key": KEY, "classification": "research", "new_version": True}
+    pushed = [alice.data_push(write(tmp_path / "one", {"weights": "one"}), **labels)]
+
+    def push_once(progress):
+        if progress.stage is keyquorum.Stage.UPLOAD and len(pushed) == 1:
+            with team.running.connect() as colleague:
+                pushed.append(colleague.data_push(write(tmp_path / "two", {"weights": "two"}), **labels))
+
+    options = {"entrypoint": "cat /model/weights", "data": {"weights": "/model"}, "progress": push_once}
+    jobs = alice.submit_array(job, range(2), key=KEY, **options)
+    assert [stored.version for stored in pushed] == [1, 2]
+    assert [log_of(alice, submitted) for submitted in jobs.values()] == ["one", "one"]
 
 
 def test_a_registry_cannot_send_another_image(team, tmp_path, sources):

@@ -216,6 +216,9 @@ def test_no_call_of_a_member_reaches_a_job_or_data_set_beyond_its_limits(team, j
     things = {"job_id": submitted.id, "name": digest, "data_set": digest, "header": header, "kind": "result"}
     calls = {each for each in _NEEDS if each.startswith(("Jobs/", "Artifacts/", "DataStore/"))}
     calls -= {"Jobs/Submit", "Jobs/List", "DataStore/List", "DataStore/Get"}  # custodians judge the first one
+    of_data_sets = {call for call in calls if call.startswith("DataStore/")} - {
+        "DataStore/GetOutputs"
+    }  # it names a job
 
     async def reason(connection, name):
         method = descriptor_pool.Default().FindMethodByName(f"keyquorum.v1.{name.replace('/', '.')}")
@@ -232,7 +235,7 @@ def test_no_call_of_a_member_reaches_a_job_or_data_set_beyond_its_limits(team, j
     for limit, word in (("classifications", "classification research"), ("keys", f"key {KEY}"), ("names", "name")):
         alice.team_add("hospital", until="1h", **{limit: "other"})
         with team.member() as member:
-            names = [each for each in calls if limit != "names" or each.startswith("DataStore/")]
+            names = [each for each in calls if limit != "names" or each in of_data_sets]
             found = member._run(walk(member._async, names))
         assert {name: said for name, said in found.items() if f"does not allow the {word}" not in said} == {}
     assert "4711" in echo(alice, submitted)

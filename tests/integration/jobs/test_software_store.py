@@ -117,6 +117,18 @@ async def test_only_reserved_blocks_are_written_and_only_within_the_quota(runnin
     assert (error.reason, "max_software_gib_per_owner" in error.next_step) == (Reason.TOO_LARGE, True)
 
 
+async def test_a_list_with_a_wrong_size_deletes_no_sound_block(running, alice):
+    blocks = new_block()
+    await upload(alice, blocks)
+    assert (await refusal(reserve(alice, dict.fromkeys(blocks, 8192)))).reason is Reason.MALFORMED
+    assert await after_sweep(running) == set(blocks)
+
+    (stored,) = running.config.directory.glob("artifacts/software/*/blocks/*")
+    stored.write_bytes(stored.read_bytes()[:100])
+    await upload(alice, blocks)
+    assert [stored.read_bytes()] == list(blocks.values())
+
+
 async def test_a_worker_gets_no_block_of_a_job_that_it_does_not_hold(running, owner, alice):
     blocks = new_block()
     job = await run_job(owner, alice, options=(options := await upload(alice, blocks)))

@@ -56,7 +56,7 @@ class _Handler(BaseHTTPRequestHandler):
             case str(location):
                 self._answer(307, {"Location": location})
             case bytes(content):
-                self._answer(200, {"Content-Length": len(content)})
+                self._answer(200, {"Content-Length": len(content), "Content-Type": "text/html"})
                 self.wfile.write(content)
             case Path() as file:
                 self._answer(200, {"Content-Length": file.stat().st_size})

@@ -23,7 +23,9 @@ from keyquorum.cluster.profile import Profile
 from keyquorum.data.uses import label_of
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.transfers import transferred
+from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.job.provenance import Provenance
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
@@ -79,10 +81,12 @@ async def collect(connection: ClientConnection, profile: Profile) -> Holdings:
     status = await status_now(connection, profile, patient=True)
     keys = tuple(each for each in status.keys if not each.canary)
     unknown, uses, dependents, heirs = "", pb.ListUsesResponse(), list[Dependent](), dict[str, str]()
+    prepared = dict[str, Provenance]()
     if not status.quorum_reachable:
         unknown = "no quorum of custodians has judged the stored data sets and grants"
     try:
         uses = shown(await connection.unary(DataNoticesStub(connection.channel).ListUses, pb.ListUsesRequest()))
+        prepared = {digest: Provenance.read(loads(entry, "provenance")) for digest, entry in uses.prepared.items()}
         for key_id in sorted({each.key_id for each in keys}):
             dependents += await list_dependents(connection, key_id, status.now, patient=False)
         if not unknown:
@@ -93,7 +97,8 @@ async def collect(connection: ClientConnection, profile: Profile) -> Holdings:
         unknown = error.message
     if uses.more:
         unknown = "there are too many jobs and services to list"
-    things = tuple(_things([each for each in status.prospects if each.state != "ended"], uses.uses, dependents))
+    prospects = [prospect for prospect in status.prospects if prospect.state != "ended"]
+    things = tuple(_things(prospects, uses.uses, dependents, prepared))
     absent = frozenset(custodian.custodian for custodian in status.custodians if not custodian.serving)
     return Holdings(keys, things, holds_of(status), unknown, heirs, absent)
 
@@ -114,11 +119,17 @@ def holds_of(status: ClusterStatus) -> dict[str, frozenset[tuple[str, int]]]:
     return {each.custodian: frozenset(each.holds) for each in status.custodians if each.serving}
 
 
-def _things(prospects: list[Prospect], uses: Iterable[pb.Use], dependents: Iterable[Dependent]) -> Iterator[Holding]:
+def _things(
+    prospects: list[Prospect],
+    uses: Iterable[pb.Use],
+    dependents: Iterable[Dependent],
+    prepared: Mapping[str, Provenance],
+) -> Iterator[Holding]:
     sets = {each.id: each for each in prospects if each.kind == "data"}
-    stated = {each.id: _of_readiness(each, sets) for each in prospects if each.kind in ("data", "grant", "service")}
+    facts = {digest: _facts(data, prepared.get(digest)) for digest, data in sets.items() if data.classification}
+    stated = {each.id: _of_readiness(each, facts) for each in prospects if each.kind in ("data", "grant", "service")}
     for use in uses:
-        claimed = _of_use(use, sets)
+        claimed = _of_use(use, sets, facts)
         known = stated.get(claimed.id, claimed)
         stated[claimed.id] = replace(known, job=claimed.job, workers=claimed.workers)
     yield from stated.values()
@@ -135,8 +146,8 @@ def _things(prospects: list[Prospect], uses: Iterable[pb.Use], dependents: Itera
             yield Holding("secrets", "", label, (each.owner,), each.key_id, (each.epoch,))
 
 
-def _of_readiness(prospect: Prospect, sets: Mapping[str, Prospect]) -> Holding:
-    data, job = _facts(prospect.data, sets), None
+def _of_readiness(prospect: Prospect, facts: Mapping[str, DataFacts]) -> Holding:
+    data, job = tuple(facts[digest] for digest in prospect.data if digest in facts), None
     if prospect.kind == "grant" and data:
         job = data[0].applied_to(JobFacts("", prospect.grantee, data[0].classification, key=prospect.key_id))
         job = replace(job, regions=prospect.regions)
@@ -145,8 +156,8 @@ def _of_readiness(prospect: Prospect, sets: Mapping[str, Prospect]) -> Holding:
     return Holding(*about, prospect.key_id, prospect.epochs, data, job, prospect.images)
 
 
-def _of_use(use: pb.Use, sets: Mapping[str, Prospect]) -> Holding:
-    data = _facts(use.data, sets)
+def _of_use(use: pb.Use, sets: Mapping[str, Prospect], facts: Mapping[str, DataFacts]) -> Holding:
+    data = tuple(facts[digest] for digest in use.data if digest in facts)
     job = JobFacts(
         "",
         use.owner,
@@ -170,8 +181,6 @@ def _of_use(use: pb.Use, sets: Mapping[str, Prospect]) -> Holding:
     return Holding(*about, use.key_id, epochs, data, job, tuple(use.images), tuple(use.workers))
 
 
-def _facts(digests: Iterable[str], sets: Mapping[str, Prospect]) -> tuple[DataFacts, ...]:
-    found = (sets[each] for each in digests if each in sets and sets[each].classification)
-    return tuple(
-        DataFacts(each.name, each.owner, each.classification, each.export_control, each.regions) for each in found
-    )
+def _facts(data: Prospect, provenance: Provenance | None) -> DataFacts:
+    labels = data.classification, data.export_control, data.regions
+    return DataFacts(data.name, data.owner, *labels, provenance=provenance)

@@ -103,6 +103,7 @@ def select_job_files(
     # A file that an argument has replaced stays out of the bundle, too: it may be a secret.
     apart = {**_named_files(written), **_named_files(settings)}
     apart[(find_settings(path) or path / SETTINGS_FILE).name] = "the job's settings"
+    apart |= _found_wheels(path, settings)
     selection = select_with(path, settings, own_keys, apart, is_foreign=is_foreign)
     if settings.packages is True and not settings.image:  # Git usually ignores this folder, but its wheels are sent
         wheels = LeftOut("wheels/", "sent as packages", is_routine=True)
@@ -132,6 +133,14 @@ def select_with(
 def secret_files(settings: JobSettings) -> dict[str, str]:
     """The files that ``[secrets]`` names, for ``apart``."""
     return {str(source): "sent as a secret" for source in settings.secrets.values() if isinstance(source, Path)}
+
+
+def _found_wheels(path: Path, settings: JobSettings) -> dict[str, str]:
+    """As files of the folder, the wheels would be uploaded again with each job. ``include`` can ask for that."""
+    is_included = any(pattern.strip("/").partition("/")[0] == "wheels" for pattern in settings.include)
+    if settings.packages is not True or settings.image or is_included:
+        return {}
+    return {f"wheels/{wheel.name}": "sent as packages" for wheel in (path / "wheels").glob("*.whl")}
 
 
 def _named_files(settings: JobSettings) -> dict[str, str]:

@@ -202,6 +202,10 @@ class JobSettings:
     manifest public, which [some policies and grants need](../spec/manifest.md#private-manifests). Default: private."""
     salt: str = ""
     """The salt of the manifest's private part, if it may not be random."""
+    for_older_nodes: bool = False
+    """Whether the cluster may have nodes of release 0.5, which need software in their own form."""
+    known_data: Mapping[str, str] = field(default_factory=dict)
+    """The digests of the names in ``data`` that are not looked up again, such as those of an array's first job."""
     prepared_data: tuple[Provenance, ...] = ()
     """The statements that the job's data sets carry, each with its path as the subject."""
     code_grants: tuple[Grant, ...] = ()

@@ -170,7 +170,8 @@ def pack(
     if settings.options.data:  # without a network, it is not known whether a grant needs these options
         settings = exactly(folder, settings)
     # A grant may also name the code. With `private = true`, the owner prefers a random salt to such grants.
-    settings = with_form(settings, has_code_grant=bool(settings.options.data) and settings.private is None)
+    has_code_grant = bool(settings.options.data) and settings.private is None
+    settings = with_form(settings, to.newest_roster, has_code_grant=has_code_grant)
     prepared = prepare(
         owner,
         settings,

@@ -113,7 +113,8 @@ async def confirm_name(session: Session, reference: str, header: DataSetHeader) 
 
 async def resolve(session: Session, settings: JobSettings, known: Mapping[str, str] | None = None) -> JobSettings:
     """:func:`with_digests`. Names that are not ``known`` are looked up."""
-    digests, prepared = dict(known or {}), []
+    digests = {**settings.known_data, **(known or {})}
+    prepared = list(settings.prepared_data) if settings.known_data else []
     for name, mount in settings.data.items():
         if name in digests or (header := await _header_for_job(session, name)) is None:
             continue

@@ -5,6 +5,7 @@
 - ``secrets``: reads the values of secrets
 - ``cache``: what is kept on this machine for the next job
 - ``packages``: finds, downloads and caches wheels
+- ``wheel_hosts``: notes where each wheel has come from
 - ``target``: the worker's Python and processor
 - ``installers``: runs pip and uv
 - ``uv_project``: asks uv which packages a project needs

@@ -20,6 +20,8 @@ class FolderFile:
     """The file on disk that the bytes come from, and their position in its content."""
     in_registry: tuple[str, str, str] | None = field(default=None, compare=False, repr=False)
     """For a layer of a public image: its registry, its repository and its digest. ``open`` downloads it."""
+    hosts: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
+    """For a downloaded wheel: the hosts of the indexes on which pip has found it, or which its lock names."""
 
     @staticmethod
     def of(name: str, data: bytes) -> FolderFile:

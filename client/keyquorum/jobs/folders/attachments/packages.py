@@ -25,6 +25,7 @@ from keyquorum.jobs.folders.attachments.installers import find_uv, local_inputs,
 from keyquorum.jobs.folders.attachments.pinned_file import PinnedFile
 from keyquorum.jobs.folders.attachments.target import Target
 from keyquorum.jobs.folders.attachments.uv_project import PYPROJECT, UV_LOCK, LockedWheels, installs_something
+from keyquorum.jobs.folders.attachments.wheel_hosts import log_option, note_hosts, noted_hosts
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
@@ -80,12 +81,19 @@ def wheels_for(
         else:
             folder = source if source.is_dir() else _download(source.absolute(), target, resolve, progress)
         paths = sorted(path for path in folder.iterdir() if path.name.endswith((".whl", ".tar.gz", ".zip")))
+        found_on = {} if folder == source else noted_hosts(folder)
+        listed_by = source.hosts if isinstance(source, LockedWheels) else {}
         return [
-            FolderFile(_name(path.name), path.stat().st_size, partial(io.FileIO, path), origin=(str(path), 0))
+            _wheel(path, *found_on.get(path.name, ()), listed_by.get(_normal(path.name.partition("-")[0]), ""))
             for path in paths
         ]
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, "the job's wheels cannot be read or stored", actual=str(error)) from None
+
+
+def _wheel(path: Path, *hosts: str) -> FolderFile:
+    name, size, known = _name(path.name), path.stat().st_size, frozenset(hosts) - {""}
+    return FolderFile(name, size, partial(io.FileIO, path), origin=(str(path), 0), hosts=known)
 
 
 def _first(folder: Path, names: tuple[str, ...]) -> Path | None:
@@ -152,7 +160,7 @@ def _pip_download(
     report = run_installer(
         source,
         *(sys.executable, "-I", "-m", "pip", "download", "--disable-pip-version-check", "--no-input"),
-        *("--only-binary=:all:", f"--dest={wheels}", f"--python-version={target.python}"),
+        *("--only-binary=:all:", f"--dest={wheels}", f"--python-version={target.python}", log_option()),
         *(f"--platform={system}" for system in target.platforms),
         *options,
         said=_following(progress),
@@ -160,6 +168,7 @@ def _pip_download(
         advice=_how_to_build(source),
     )
     _check_complete(source, report, wheels)
+    note_hosts(wheels, report)
 
 
 def _how_to_build(source: Path) -> str:

@@ -8,7 +8,7 @@ import re
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, unquote, urlsplit, urlunsplit
@@ -20,6 +20,7 @@ from packaging.utils import parse_wheel_filename
 from keyquorum.jobs.folders.attachments.cache import cache_folder, noted
 from keyquorum.jobs.folders.attachments.installers import find_uv, run_installer, sources_for_uv
 from keyquorum.jobs.folders.attachments.target import Target
+from keyquorum.jobs.folders.attachments.wheel_hosts import host_of
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_runtime.disk.atomic import replace_file
@@ -50,6 +51,8 @@ class LockedWheels:
     source: Path
     requirements: tuple[str, ...]
     indexes: tuple[str, ...] = ()
+    hosts: Mapping[str, str] = field(default_factory=dict)
+    """The host of each package's index, by the package's normalised name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +103,13 @@ def resolve_project(source: Path, target: Target, parts: ProjectParts) -> Resolv
             requirements.append(_requirement(package, folder, target))
     is_private = any(" @ http" in line for line in requirements)
     indexes = tuple(_indexes_with_logins(uv, source, workspace)) if is_private else ()
-    return ResolvedProject(LockedWheels(source, tuple(requirements), indexes), tuple(sorted(set(folders))))
+    hosts = {package["name"]: host_of(_index_of(package)) for package in packages}
+    return ResolvedProject(LockedWheels(source, tuple(requirements), indexes, hosts), tuple(sorted(set(folders))))
+
+
+def _index_of(package: Mapping[str, Any]) -> str:
+    """Without a lock, uv names only the wheels' own URLs."""
+    return str(package.get("index") or next((wheel.get("url", "") for wheel in package.get("wheels", ())), ""))
 
 
 def _table(document: Mapping[str, Any], *names: str) -> Mapping[str, Any]:
