@@ -20,6 +20,7 @@ run(load("manifest-blake3"), { parse });
 run(load("manifest-gpus"), { parse });
 run(load("manifest-options"), { parse });
 run(load("manifest-outputs"), { parse });
+run(load("manifest-project"), { parse });
 run(load("manifest-software"), { parse });
 run(load("manifest-private"), { parse }, (v) => v.operation === "reveal" && "the verifier decrypts nothing");
 

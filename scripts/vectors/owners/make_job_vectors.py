@@ -130,6 +130,22 @@ def manifest_gpus() -> None:
     write("manifest-gpus", "The choice of GPUs; docs/spec/manifest.md", vectors)
 
 
+def manifest_project() -> None:
+    data = m.payload(dataclasses.replace(example_manifest(identity("alice")), options=JobOptions(project=True)))
+    cases = {
+        "a project with its own packages": data,
+        "project is false": data.replace(b'"project":true', b'"project":false'),
+        "project is a number": data.replace(b'"project":true', b'"project":1'),
+        "project is a name": data.replace(b'"project":true', b'"project":"triage"'),
+    }
+    vectors: list[Vector] = [
+        {"name": name, "operation": "parse", "payload": b64(each), "expect": "MALFORMED"}
+        for name, each in cases.items()
+    ]
+    vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
+    write("manifest-project", "The option project; docs/spec/manifest.md", vectors)
+
+
 def manifest_software() -> None:
     index, registry = "https://pypi.org/simple", "http://127.0.0.1:5000"
     options = JobOptions(packages="python-3.13", architecture="x86_64", blocks="0a" * 16, sources=(registry, index))
@@ -745,6 +761,7 @@ if __name__ == "__main__":
         manifest_gpus,
         manifest_options,
         manifest_outputs,
+        manifest_project,
         manifest_software,
         software,
         manifest_private,

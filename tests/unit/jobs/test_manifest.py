@@ -68,6 +68,7 @@ VECTORS = [
         "manifest-gpus",
         "manifest-options",
         "manifest-outputs",
+        "manifest-project",
         "manifest-software",
     )
     for each in signed_vectors.load(name)["vectors"]
