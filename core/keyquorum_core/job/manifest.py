@@ -223,19 +223,19 @@ class Resources:
     machine. Such a field has its largest value, and :attr:`shared` names it."""
 
     cpus: Annotated[int, integer(1, 1024), WHOLE_NUMBER] = _Unset(1)
-    """Processors. With ``gpus``, the default is [their share of the machine](jobs.md#gpus)."""
+    """Processors. Default: 1, or with ``gpus``, their share of the machine."""
     memory_mib: Annotated[int, integer(16, 1 << 24), WHOLE_NUMBER] = _Unset(1024)
-    """Memory in MiB, with ``/tmp``, ``/dev/shm`` and pinned memory. With ``gpus``, the default is their share."""
+    """Memory in MiB, with ``/tmp``, ``/dev/shm`` and pinned memory. Default: 1024, or with ``gpus``, their share."""
     gpus: Annotated[int, integer(0, 64), WHOLE_NUMBER] = 0
     """GPUs."""
     wall_seconds: Annotated[int, integer(1, MAX_LIFETIME), WHOLE_NUMBER] = 3600
     """The time that one attempt may run."""
     output_mib: Annotated[int, integer(1, 1 << 20), WHOLE_NUMBER] = _Unset(256)
-    """All files that the job writes outside ``/tmp`` and ``/dev/shm``, in MiB. With ``gpus``, the default is their
+    """All files that the job writes outside ``/tmp`` and ``/dev/shm``, in MiB. Default: 256, or with ``gpus``, their
     share."""
     gpu_model: Annotated[str, optional(_GPU_MODEL, ""), TEXT] = ""
     """Words that the name of each GPU must have, such as ``H100`` or ``H100 NVL``. Default: any model."""
-    gpu_memory_gb: Annotated[int, optional(integer(1, 1 << 16), 0), WHOLE_NUMBER] = 0
+    gpu_memory_gb: Annotated[int, optional(integer(0, 1 << 16), 0), WHOLE_NUMBER] = 0
     """The least memory of each GPU, in GB (10⁹ bytes), such as ``80``. Default: any."""
 
     def __post_init__(self) -> None:

@@ -35,7 +35,7 @@ async def ready(owner, caller, priority=0, gpus=0, **changes):
 
 async def ask(worker, running=(), free=8, wait=0, job="", **machine):
     room = pb.Room(running=running, gpus=free, cpus=8, memory_mib=1 << 20)
-    machine = pb.Machine(**{"gpus": 8, "evidence_types": ["sev-snp"], **machine})
+    machine = pb.Machine(**{"gpus": 8, "evidence_types": ["sev-snp"], "features": ["gpu-share"], **machine})
     request = pb.ClaimRequest(job_id=job, machine=machine, room=room, wait_seconds=wait)
     return (await worker.workers.Claim(request)).job.job_id
 
