@@ -106,7 +106,11 @@ def test_chmod_changes_the_digest(folder, name, mode):
 @pytest.mark.parametrize(
     "change",
     [
-        *({"resources": replace(Resources(), **{each.name: 17})} for each in fields(Resources)),
+        *(
+            {"resources": replace(Resources(), **{field.name: 17})}
+            for field in fields(Resources)
+            if not field.name.startswith("gpu_")
+        ),
         {"evidence_types": ("tpm2",)},
         {"purposes": ("marketing",)},
         {"entrypoint": ("sh", "-x", "run.sh")},
@@ -115,6 +119,12 @@ def test_chmod_changes_the_digest(folder, name, mode):
 )
 def test_other_choices_change_the_digest(folder, change):
     refused(Reason.GRANT, granted(folder).require_job, replace(submitted(folder), **change))
+
+
+def test_the_choice_of_a_gpu_changes_the_digest(folder):
+    choices = Resources(gpus=1), Resources(gpus=1, gpu_model="H100"), Resources(gpus=1, gpu_memory_gb=17)
+    jobs = [replace(submitted(folder), resources=resources) for resources in choices]
+    assert len({JobCode.of(job).digest(DATA) for job in jobs}) == len(jobs)
 
 
 @pytest.mark.parametrize("version_2", [False, True])

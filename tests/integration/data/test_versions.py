@@ -12,10 +12,12 @@ from keyquorum.sharing.grants.named_data import find_data
 from keyquorum_core.datasets.body import BLOCK_BYTES
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
+from tests.support import agents
 from tests.support.bed.cluster import connect, fails, newest_cluster, running_cluster
-from tests.support.keys.earlier_quorums import bobs_profile, with_bob
+from tests.support.jobs.changed_rules import EGRESS
+from tests.support.keys.earlier_quorums import bobs_profile, give_policy, with_bob
 from tests.support.rights.services import Owners
-from tests.support.software import write
+from tests.support.software import wheel, write
 
 __all__ = ["newest_cluster", "running_cluster", "with_bob"]
 pytestmark = pytest.mark.slow
@@ -102,6 +104,28 @@ async def test_a_grant_stays_with_its_version(scene, push, read):
         await fails(Reason.NOT_FOUND, read(alice, "m@1"))
         await alice.data_remove("m@1")
         assert await listed(alice) == [2]
+
+
+async def test_a_service_keeps_its_version_and_its_software_until_it_is_revoked(scene, push, tmp_path):
+    async def blocks_after_sweep():
+        await scene.running.server.job_requests.software.sweep()
+        return len(list(scene.running.config.directory.glob("artifacts/software/*/blocks/*")))
+
+    folder = agents.describe(tmp_path / "service", "model", 'entrypoint = "true"\ndata = ["m"]')
+    write(folder, {"service.toml": (folder / "service.toml").read_text().replace("research", "personal")})
+    wheel(folder / "wheels", "bulky", {"bulky.bin": os.urandom(1 << 20)})
+    give_policy(scene, EGRESS)
+    async with connect(scene) as alice:
+        await push(alice, "one")
+        await alice.service_create(folder, key="key-1", until="1h")
+        await push(alice, "two")
+        await fails(Reason.STATE, alice.data_remove("m@1"))
+        await alice.service_update(folder)
+        await alice.data_remove("m@1")
+        await fails(Reason.STATE, alice.data_remove("m", all_versions=True))
+        assert await blocks_after_sweep() == 1
+        await alice.service_revoke("model")
+        assert await blocks_after_sweep() == 0
 
 
 async def test_the_coordinator_cannot_choose_or_renumber_a_version(scene, push):

@@ -55,6 +55,7 @@ NAMES = [
     "Finding",
     "FinishedDrill",
     "GpuHours",
+    "GpuSpec",
     "GrantRecord",
     "HeldRevocations",
     "Job",
