@@ -22,9 +22,10 @@ spec:
       metadata:
         serverAddress: http://prometheus-operated.monitoring:9090
         # The jobs that a worker has or could take. Each coordinator reports all of them.
+        # Beside a worker without GPUs, an empty pool's jobs wait for `gpus`.
         query: |
           max(
-            sum by (instance) (keyquorum_coordinator_jobs_waiting{reason=~"any-worker|free-worker"})
+            sum by (instance) (keyquorum_coordinator_jobs_waiting{reason=~"any-worker|free-worker|gpus"})
             + sum by (instance) (keyquorum_coordinator_jobs{state=~"claimed|attesting|running|uploading"})
           )
         threshold: "1" # jobs for each worker

@@ -22,7 +22,8 @@ def coordinator(instance, waiting, states):
 def test_the_pool_has_a_worker_for_each_job_that_one_can_run(tmp_path):
     busy = {"running": 2, "uploading": 1, "ready": 4, "completed": 50}
     cases = [
-        (coordinator("a", {"start-time": 3, "custodians": 1, "gpus": 2}, {"ready": 6, "failed": 9}), [0]),
+        (coordinator("a", {"start-time": 3, "custodians": 1, "region": 2}, {"ready": 6, "failed": 9}), [0]),
+        (coordinator("a", {"gpus": 2}, {"ready": 2}), [2]),  # only a worker without GPUs is connected
         (coordinator("a", {"any-worker": 5}, {"ready": 5}), [5]),
         (coordinator("a", {"free-worker": 4}, busy) + coordinator("b", {"any-worker": 4}, busy), [7]),
         ([], []),  # an error for KEDA, which then leaves the pool as it is

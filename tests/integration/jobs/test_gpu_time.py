@@ -7,7 +7,8 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import gpu_time
 from keyquorum_coordinator.jobs.stored.gpu_tables import GpuDayRow, day_id
-from keyquorum_coordinator.jobs.stored.row_updates import take_all
+from keyquorum_coordinator.jobs.stored.row_updates import claim_again, move, row_of, take_all, take_away
+from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -78,6 +79,7 @@ async def test_an_attempt_is_divided_among_its_days_and_pages_repeat_no_day(runn
     def pages(session: Session):
         for day in range(first_day - 40 * DAY, first_day, DAY):
             session.add(GpuDayRow(day_id=day_id("alice", day), owner="alice", day=day, gpu_seconds=1))
+        row_of(session, job).heartbeat_at = first_day + 2 * DAY
         found, since = [], 1
         while since:
             page = gpu_time.report("alice", since, 1 << 40, first_day + 2 * DAY + 9, session)
@@ -86,3 +88,22 @@ async def test_an_attempt_is_divided_among_its_days_and_pages_repeat_no_day(runn
 
     database = running.server.database
     assert await database.write(pages) == [[1] * 32, [*[1] * 8, first_day + DAY - began, DAY, 9]]
+
+
+@pytest.mark.parametrize("worker_returns", [False, True])
+async def test_an_outage_of_the_coordinator_does_not_count(running, owner, alice, worker, worker_returns):
+    job = await run_job(owner, alice, resources=with_gpus(1))
+    await claim(worker, job)
+    began = running.now[0]
+
+    def after_a_weekend(session: Session):
+        row, now = row_of(session, job), began + 3 * DAY
+        move(session, row, JobState.RUNNING, began + 1)
+        row.heartbeat_at = began + 1000
+        if worker_returns:
+            claim_again(session, row, now)
+        else:
+            take_away(session, row, now, 30)
+        return sum(day.gpu_seconds for day in gpu_time.report("alice", 0, 1 << 40, now + 7, session).days)
+
+    assert await running.server.database.write(after_a_weekend) == 1000 + 300 + 7 * worker_returns

@@ -14,6 +14,7 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.gpu_tables import GpuDayRow, day_id
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.jobs.stored.states import HELD, JobState
 from keyquorum_coordinator.storage.database import EventRow, JobRow
 from keyquorum_coordinator.storage.index import durable_objects
@@ -23,6 +24,8 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 
 _DAY: Final = 86400
 _PAGE_DAYS: Final = 32
+_SILENT_SECONDS: Final = 300
+"""How long a silent attempt still counts. After an outage or a restore, the coordinator notices its end much later."""
 
 
 def count_attempt(session: Session, job: JobRow, now: int) -> None:
@@ -67,8 +70,12 @@ def _present_attempt(session: Session, job: JobRow, now: int) -> Iterator[tuple[
     if not (gpus := manifest.resources.gpus * manifest.options.nodes):
         return
     events = select(EventRow).filter_by(job_id=job.job_id)
-    queued = events.with_only_columns(func.max(EventRow.sequence)).filter_by(state=JobState.READY).scalar_subquery()
-    claimed = events.with_only_columns(func.min(EventRow.time)).where(EventRow.sequence > queued)
-    start = min(now, session.scalar(claimed) or now)
-    for day in range(start - start % _DAY, now + 1, _DAY):
-        yield day, gpus * (min(now, day + _DAY) - max(start, day))
+    last = events.with_only_columns(func.max(EventRow.sequence))
+    claim = session.scalar(last.filter_by(state=JobState.CLAIMED)) or 0
+    before = session.scalar(last.where(EventRow.sequence < claim, EventRow.state != JobState.CLAIMED)) or 0
+    began = events.with_only_columns(func.min(EventRow.time)).where(EventRow.sequence > before)
+    of_ranks = session.scalar(select(func.max(RankRow.heartbeat_at)).where(RankRow.job_id == job.job_id))
+    end = min(now, max(job.heartbeat_at or 0, of_ranks or 0) + _SILENT_SECONDS)
+    start = min(end, (session.scalar(began) if claim else None) or end)
+    for day in range(start - start % _DAY, end + 1, _DAY):
+        yield day, gpus * (min(end, day + _DAY) - max(start, day))

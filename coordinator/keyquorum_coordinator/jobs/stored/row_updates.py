@@ -99,10 +99,11 @@ def move(
         to, detail, error = JobState.CANCELLED, row.cancelling, None
         row.cancelling = None
     check_move(row.job_id, JobState(row.state), to)
-    if row.state in HELD and to not in HELD:
+    if row.state in HELD and (to not in HELD or to is JobState.CLAIMED):
         gpu_time.count_attempt(session, row, now)
     if to is JobState.READY and row.state in HELD:
         ranks.clear(session, row.job_id)
+        row.heartbeat_at = None
     if to is JobState.READY or to in FINAL:  # an attempt that is lost with the database is repeated
         durable_objects.changed(session, durable_objects.JOB, row.job_id)
     row.state = to
@@ -196,8 +197,8 @@ def not_held(job_id: str, state: JobState, holder: str, worker: str) -> RefusedE
 
 def claim_again(session: Session, row: JobRow, now: int) -> bool:
     """Whether the worker may continue the job. If not, the job has ended."""
-    row.heartbeat_at = now
     if row.state == JobState.CLAIMED:
+        row.heartbeat_at = now
         return True
     credit_progress(session, row, now)
     if row.attempts >= MAX_ATTEMPTS:
@@ -205,6 +206,7 @@ def claim_again(session: Session, row: JobRow, now: int) -> bool:
         return False
     row.attempts += 1
     move(session, row, JobState.CLAIMED, now, f"by {row.worker} again, attempt {row.attempts} of {MAX_ATTEMPTS}")
+    row.heartbeat_at = now  # after the move, which counts the lost attempt until its last sign of life
     return row.state == JobState.CLAIMED
 
 
@@ -230,7 +232,6 @@ def take_away(session: Session, row: JobRow, now: int, seconds: int) -> None:
     to = after_silence(row.attempts, row.not_after <= now)
     if to is JobState.READY:
         row.worker = None
-        row.heartbeat_at = None
         detail = f"no news from worker {worker} for {duration(seconds)}; attempt {row.attempts} of {MAX_ATTEMPTS} lost"
         move(session, row, to, now, detail)
     else:
@@ -262,7 +263,6 @@ def vacate(row: JobRow, now: int, *, counts: bool = True) -> JobState:
     to = after_silence(row.attempts if ran else 0, row.not_after <= now)
     if to is JobState.READY:
         row.worker = None
-        row.heartbeat_at = None
     return to
 
 
