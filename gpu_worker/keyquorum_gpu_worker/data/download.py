@@ -101,6 +101,7 @@ class BodyDecryption:
         blocks, leading = self._blocks, list[memoryview]()
         if layout == "folder":
             files = await self._read_listing(leading, target, user, room)
+            await blocks.in_thread(files.create_in_order)
         else:
             files = DataSetFiles.of_file(target, self._cipher.plaintext_size, user)
         order = _spread(self._cipher.count)

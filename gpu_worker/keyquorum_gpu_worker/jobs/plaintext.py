@@ -314,5 +314,6 @@ class ArtifactSink(ParallelStages):
         super().__init__(self._digest.update, partial(write_all, file))
 
     def sealed(self) -> EncryptedArtifact:
-        """Call this after the ``with`` block."""
+        """Call this after the ``with`` block. Raises :class:`OSError` if the last bytes find no room."""
+        self._file.flush()
         return EncryptedArtifact(self._file, self.size, self._digest.digest())

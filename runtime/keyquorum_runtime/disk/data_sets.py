@@ -82,6 +82,12 @@ class DataSetFiles:
                 os.chown(folder, user, user)
         return files
 
+    def create_in_order(self) -> None:
+        """Call this before writing in any order. A tmpfs lists files by their age, and the ranks of a job that divide
+        an unsorted listing among themselves must all see the same one."""
+        for entry in self._with_bytes:
+            os.close(self._open(entry, os.O_EXCL))
+
     def write_at(self, position: int, plain: memoryview, *, once: bool = False) -> None:
         """Write the plaintext from this position on, except for the listing. Threads may do that in any order.
 
@@ -104,9 +110,11 @@ class DataSetFiles:
             else:
                 self._write(entry, 0, memoryview(b""), once=True)
 
+    def _open(self, entry: ListedFile, flags: int) -> int:
+        return os.open(self._prefix + entry.name, _WRITE | flags, 0o700 if entry.executable else 0o600)
+
     def _write(self, entry: ListedFile, offset: int, piece: memoryview, *, once: bool) -> None:
-        flags = _WRITE | (os.O_EXCL if once and not offset else 0)
-        descriptor = os.open(self._prefix + entry.name, flags, 0o700 if entry.executable else 0o600)
+        descriptor = self._open(entry, os.O_EXCL if once and not offset else 0)
         try:
             if offset:
                 os.lseek(descriptor, offset, os.SEEK_SET)

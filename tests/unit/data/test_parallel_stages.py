@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from keyquorum_gpu_worker.jobs.plaintext import ArtifactSink
 from keyquorum_runtime.blocks.stages import ParallelStages
 
 MIB = 1 << 20
@@ -27,3 +28,12 @@ def test_a_full_disk_is_reported_also_for_the_last_piece(size):
 
     with pytest.raises(OSError, match="no space"), ParallelStages(len, write) as stages:
         stages.write(bytes(size))
+
+
+def test_an_artifact_is_not_sealed_while_its_last_bytes_lack_room():
+    with open("/dev/full", "wb", buffering=0) as full:
+        file = io.BufferedWriter(full)
+        with ArtifactSink(file) as artifact:
+            artifact.write(b"the end of a checkpoint")
+        with pytest.raises(OSError, match="No space"):
+            artifact.sealed()
