@@ -107,7 +107,7 @@ def take_gpus(gpus: Sequence[Gpu], resources: Resources) -> dict[int, str]:
         raise RefusedError(
             Reason.UNSUPPORTED,
             "this machine has too few GPUs for the job",
-            expected=describe_wanted(resources.gpus, resources.gpu),
+            expected=describe_wanted(resources.gpus, resources.gpu) + " GPUs" * (resources.gpu == GpuSpec()),
             actual=describe_gpus(gpu.spec for gpu in gpus),
             next_step="Use a worker with these GPUs, or change `gpus`, `gpu_model` or `gpu_memory_gb` of the job.",
         )

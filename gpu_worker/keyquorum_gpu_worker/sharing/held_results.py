@@ -30,6 +30,12 @@ _NOTICE: Final = b"The log is held with the result. `keyquorum job result` has i
 _Files = Mapping[str, tuple[Path, int, bool]]
 
 
+def held_output_mib(manifest: Manifest, limits: Mapping[str, int] | None) -> int:
+    """The most that a held result can carry. The result is padded to this size unless grants have ``limits``, so the
+    GPUs' share of a machine does not count then."""
+    return (manifest.resources.least if limits is None else manifest.resources).output_mib
+
+
 class HeldResultWriter:
     """The held result of one attempt. Make it before the job starts; it then reserves its space in ``sink``.
 
@@ -47,7 +53,7 @@ class HeldResultWriter:
         self._job_id, self._sink = job_id, sink
         lock, self._key = make_lock(job_id, manifest.owner, reviewers)
         self._start = write_start(lock)
-        self._room = (manifest.resources.output_mib << 20) + _HEADER_BYTES
+        self._room = (held_output_mib(manifest, limits) << 20) + _HEADER_BYTES
         if limits is not None:
             # Each other rank can have a file of each name: a header, and the rest of its last block.
             others = (manifest.options.nodes - 1) * len(limits) * 2 * BLOCK_BYTES

@@ -1,7 +1,9 @@
 """Finding, choosing and dividing GPUs, with files that imitate the driver's."""
 
+import os
 import subprocess
 import sys
+import tempfile
 from dataclasses import replace
 
 import pytest
@@ -9,6 +11,7 @@ import pytest
 from keyquorum.jobs.folders.settings import read_settings
 from keyquorum.jobs.submit import resources_of
 from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, WorkerCapacity, WorkerMachine, why_not
+from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.errors import MalformedError, RefusedError
 from keyquorum_core.job.gpu_choice import GPU_FEATURES, GpuSpec
 from keyquorum_core.job.manifest import Resources, peek_manifest
@@ -16,6 +19,7 @@ from keyquorum_core.policy.facts import JobFacts
 from keyquorum_gpu_worker.machine.gpus import Gpu, find_gpus, take_gpus
 from keyquorum_gpu_worker.machine.shares import MachinePart
 from keyquorum_gpu_worker.sandbox.gpu_usage import driver_memory, may_use_gpu
+from keyquorum_gpu_worker.sharing.held_results import HeldResultWriter, held_output_mib
 from tests.support.fakes.nvidia_driver import build_driver
 from tests.support.scenes.coordinator import Owner
 
@@ -137,3 +141,14 @@ def test_mappings_show_a_cuda_context_and_the_drivers_pinned_memory(tmp_path):
     process(2, {"/dev/nvidiactl": 4096, "/data/weights": 800, "/dev/nvidia-uvm": 2048})
     assert (may_use_gpu([1, 3], tmp_path), may_use_gpu([1, 2], tmp_path)) == (False, True)
     assert driver_memory([1, 2, 3], tmp_path) == 6 << 20
+
+
+def test_a_held_result_is_not_padded_to_the_largest_share(tmp_path):
+    manifest = signed(gpus=1)
+    reviewer = Reviewer(manifest.owner, manifest.owner_identity, manifest.owner_hpke)
+    assert held_output_mib(manifest, None) == 256  # first, because the writer would reserve 1 TiB
+    assert held_output_mib(manifest, {"model": 1 << 30}) >= 1024
+    assert held_output_mib(signed(gpus=1, output_mib=4096), None) == 4096
+    with tempfile.TemporaryFile(dir=tmp_path) as sink:
+        HeldResultWriter("a" * 26, manifest, [reviewer], None, sink)
+        assert sink.seek(0, os.SEEK_END) >> 20 == 259

@@ -43,7 +43,7 @@ from keyquorum_gpu_worker.sandbox.limits import Grace
 from keyquorum_gpu_worker.sandbox.runner import JobRun, run_job
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, failure
 from keyquorum_gpu_worker.sandbox.specification import GRACE_SECONDS, Setup, choose_user
-from keyquorum_gpu_worker.sharing.held_results import HeldResultWriter
+from keyquorum_gpu_worker.sharing.held_results import HeldResultWriter, held_output_mib
 
 _TERMINATED = frozenset({-signal.SIGTERM, 128 + signal.SIGTERM, -signal.SIGKILL})
 """Exit codes of a job that got SIGTERM, of its shell, and of one whose supervisor got it."""
@@ -96,6 +96,9 @@ class Execution:
         """The job's outputs, which the caller of :meth:`run` uploads too."""
         self._sealed_paths: list[str] = []
         self._limits = around.machine.limits_for(documents.manifest.resources)
+        self._result_bytes = self._limits.output_mib << 20
+        if data.reviewers:
+            self._result_bytes = min(self._result_bytes, held_output_mib(documents.manifest, data.limits) << 20)
         self._is_private = documents.manifest.options.private
         # The coordinator's store accepts a log that is only a little larger than the output limit.
         self._log_bytes = min(around.log_bytes, (documents.manifest.resources.output_mib + 3) << 20)
@@ -190,8 +193,7 @@ class Execution:
         """The job's program has ended."""
 
     def _outputs(self, folder: ScratchFolder) -> JobOutputs:
-        room = self._limits.output_mib << 20
-        return self._data.allowed(collect_outputs(folder, room, self._sealed_paths))
+        return self._data.allowed(collect_outputs(folder, self._result_bytes, self._sealed_paths))
 
     async def _seal_data_sets(self, folder: ScratchFolder, files: ExitStack) -> None:
         """Seal all outputs of a job that has completed, or none. What is not sealed stays in the result."""

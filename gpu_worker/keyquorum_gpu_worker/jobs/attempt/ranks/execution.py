@@ -39,7 +39,8 @@ class RankExecution(Execution):
         self._meeting = meeting
         meeting.restricted = self._data.restricted
         self._log_bytes = log_room(self._with, self._documents) // 2  # the rest is for the ranks in its lines
-        self._parts = RankParts(self._with, self._documents, meeting, self._with.waits(self._beat, "uploading"))
+        waits = self._with.waits(self._beat, "uploading")
+        self._parts = RankParts(self._with, self._documents, meeting, waits, self._result_bytes)
         self._concluded = False
 
     async def run(self, files: ExitStack, time_spent: TimeSpent) -> dict[str, EncryptedArtifact]:

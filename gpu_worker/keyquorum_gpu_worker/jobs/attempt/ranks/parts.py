@@ -56,7 +56,9 @@ def front_of(end: JobOutcome, result_size: int) -> bytes:
 class RankParts:
     """The parts of the ranks from 1 on. Its methods raise :class:`KeyquorumError`."""
 
-    def __init__(self, around: Surroundings, documents: JobDocuments, meeting: Meeting, waits: Waits) -> None:
+    def __init__(
+        self, around: Surroundings, documents: JobDocuments, meeting: Meeting, waits: Waits, room: int
+    ) -> None:
         self._link = around.link
         self._documents = documents
         self._meeting = meeting
@@ -67,8 +69,8 @@ class RankParts:
         self._left_out = 0
         self.ends: dict[int, HeldEnd] = {}
         self.log = bytearray()
-        self.room = self._limit
-        """What is left of ``output_mib``."""
+        self.room = room
+        """The bytes that are left for the result. The other machines may have had larger shares than this one."""
 
     async def fetch_expiries(self) -> None:
         """Wait for all ranks, and get their ends and logs."""
