@@ -389,6 +389,7 @@ def test_calls_after_a_fatal_cuda_error_get_a_new_job(client, tmp_path, caplog):
         assert [call.result(60) for call in calls[1::2]] == [103, 101]
     assert len(executor.jobs) == 2
     assert "a call had a fatal CUDA error" in caplog.text
+    eventually(lambda: {client.job(job).state for job in executor.jobs} == {"completed"}, "both jobs have left")
 
 
 def test_closing_the_client_ends_its_executor(running, client):
