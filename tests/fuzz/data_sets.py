@@ -19,6 +19,7 @@ from keyquorum_core.datasets.body import MAGIC, trailer
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.listing import read_listing
+from keyquorum_core.datasets.outputs import UnsignedHeader
 from keyquorum_core.datasets.parts import DataInput, DataSetParts, inputs_digest
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.job.attachments import StoredPart, read_parts, write_parts
@@ -60,6 +61,7 @@ DATA_SETS = (
         lambda data: read_parts(data, ["inputs"]),
         lambda: [write_parts({"inputs": StoredPart(bytes(32), 1)})],
     ),
+    Target("output-header", UnsignedHeader.parse, lambda: [load("output-header")["vectors"][0]["payload"]]),
     Target("data-set-parts", _parts, lambda: [bytes(68)]),
     Target(
         "packed-sections",
