@@ -5,5 +5,6 @@
 - ``data_sets``: the job's data sets, and the limits of their grants
 - ``outputs``: seals a job's outputs, and uploads them
 - ``download``: decrypts a data set into its files, on several cores
+- ``huge_pages``: makes large files in memory cheaper
 - ``streaming``: shows a data set as files while it is still in the store
 """

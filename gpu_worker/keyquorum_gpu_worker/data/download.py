@@ -15,8 +15,10 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.artifact import SEGMENT_BYTES
 from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
 from keyquorum_gpu_worker.config import WorkerConfig
+from keyquorum_gpu_worker.data.huge_pages import prefer_huge_pages
 from keyquorum_gpu_worker.data.verified_blocks import UseOfSegments, VerifiedBlocks
 from keyquorum_gpu_worker.keys import wipe
+from keyquorum_gpu_worker.sandbox.memory import is_in_memory
 from keyquorum_runtime.caller.transfer import Waits
 from keyquorum_runtime.disk.data_sets import DataSetFiles, PlainPieces
 
@@ -104,14 +106,20 @@ class BodyDecryption:
             await blocks.in_thread(files.create_in_order)
         else:
             files = DataSetFiles.of_file(target, self._cipher.plaintext_size, user)
-        order = _spread(self._cipher.count)
+        order, in_memory = _spread(self._cipher.count), is_in_memory(target.parent)
+
+        def write(index: int, segments: Iterator[memoryview]) -> None:
+            if in_memory:
+                for entry, start, stop in files.spans(plaintext_before(index), plaintext_before(index + 1)):
+                    prefer_huge_pages(files.path(entry), start, stop, entry.size)
+            self._write(files, index, segments)
 
         async def place(number: int) -> None:
             index = order[number]
             if index < len(leading):
                 await blocks.in_thread(files.write_at, plaintext_before(index), leading[index])
             else:
-                await blocks.use(index, lambda segments: self._write(files, index, segments))
+                await blocks.use(index, lambda segments: write(index, segments))
 
         await blocks.for_each(len(order), place)
         await blocks.in_thread(files.finish)

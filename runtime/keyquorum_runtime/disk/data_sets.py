@@ -93,25 +93,33 @@ class DataSetFiles:
 
         ``once`` promises that each piece comes once and in order. Then a name that exists is refused, as happens on a
         file system that ignores case."""
-        starts, end = self._starts, position + len(plain)
-        numbers = range(max(0, bisect_right(starts, position) - 1), bisect_right(starts, end - 1))
+        spans = self.spans(position, position + len(plain))
+        plain = plain[max(0, self._starts[0] - position) :]
         # Threads that make many short system calls would spend their time on passing the interpreter's lock around.
-        with self._small_files if len(numbers) > _MANY_FILES else nullcontext():
-            for number in numbers:
-                first, last = max(position, starts[number]), min(end, starts[number + 1])
-                piece = plain[first - position : last - position]
-                self._write(self._with_bytes[number], first - starts[number], piece, once=once)
+        with self._small_files if len(spans) > _MANY_FILES else nullcontext():
+            for entry, start, stop in spans:
+                self._write(entry, start, plain[: stop - start], once=once)
+                plain = plain[stop - start :]
+
+    def spans(self, position: int, end: int) -> list[tuple[ListedFile, int, int]]:
+        """The files with bytes in this part of the plaintext, each with the offsets where those start and stop."""
+        starts, entries = self._starts, self._with_bytes
+        numbers = range(max(0, bisect_right(starts, position) - 1), min(len(entries), bisect_right(starts, end - 1)))
+        return [(entries[n], max(0, position - starts[n]), min(end - starts[n], entries[n].size)) for n in numbers]
+
+    def path(self, entry: ListedFile) -> str:
+        return self._prefix + entry.name
 
     def finish(self) -> None:
         """Create the empty files and the links."""
         for entry in self._without_bytes:
             if entry.same_as:
-                os.link(self._prefix + entry.same_as, self._prefix + entry.name)
+                os.link(self._prefix + entry.same_as, self.path(entry))
             else:
                 self._write(entry, 0, memoryview(b""), once=True)
 
     def _open(self, entry: ListedFile, flags: int) -> int:
-        return os.open(self._prefix + entry.name, _WRITE | flags, 0o700 if entry.executable else 0o600)
+        return os.open(self.path(entry), _WRITE | flags, 0o700 if entry.executable else 0o600)
 
     def _write(self, entry: ListedFile, offset: int, piece: memoryview, *, once: bool) -> None:
         descriptor = self._open(entry, os.O_EXCL if once and not offset else 0)
