@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import socket
+import stat
 import statistics
 import struct
 import time
@@ -82,6 +83,9 @@ def bytes_on_open_connections() -> int:
     """What this process has sent and received on the TCP connections that it has now, as Linux counts it."""
     total = 0
     for name in os.listdir("/proc/self/fd"):
-        with suppress(OSError), socket.fromfd(int(name), socket.AF_INET, socket.SOCK_STREAM) as connection:
-            total += sum(struct.unpack_from("2Q", connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 136), 120))
+        with suppress(OSError):
+            if stat.S_ISSOCK(os.fstat(int(name)).st_mode):
+                with socket.socket(fileno=os.dup(int(name))) as connection:
+                    counters = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 136)
+                total += sum(struct.unpack_from("2Q", counters, 120))
     return total

@@ -23,7 +23,7 @@ import numpy as np
 TURNS = 5
 ONE_WAY_MS = 25
 ITEMS = (100 << 20) // 8
-TARGETS = {"empty_call": 0.2, "map_of_10000": 1, "array_of_100_mib_and_back": 2, "data_frame_of_100_mib_and_back": 2}
+TARGETS = {"empty_call": 0.1, "map_of_10000": 1, "array_of_100_mib_and_back": 2, "data_frame_of_100_mib_and_back": 2}
 Submit = Callable[..., Any]
 Map = Callable[[Callable[[int], int], range], list[int]]
 

@@ -27,6 +27,7 @@ from keyquorum_gpu_worker.jobs import job
 from keyquorum_gpu_worker.jobs.attempt.execution import Execution
 from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS
 from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact, seal_log, seal_output
+from keyquorum_gpu_worker.jobs.time_spent import TimeSpent
 from keyquorum_gpu_worker.machine.description import describe
 from keyquorum_gpu_worker.machine.shares import whole_machine
 from keyquorum_gpu_worker.sandbox.scratch import choose_base
@@ -60,7 +61,7 @@ class Fleet:
         turns = asyncio.Semaphore(_ATTESTING)
 
         class Waiting(Execution):
-            async def run(self, files: ExitStack) -> dict[str, EncryptedArtifact]:
+            async def run(self, files: ExitStack, time_spent: TimeSpent) -> dict[str, EncryptedArtifact]:
                 job_id = self._documents.job_id
                 self._enter("running")
                 fleet.started += 1

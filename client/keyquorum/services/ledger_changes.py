@@ -80,7 +80,7 @@ class ServiceListing(DataSetChanges):
                 return True
         return False
 
-    async def versions(self, name: str) -> tuple[ServiceVersion, ...]:
+    async def unrevoked(self, name: str) -> tuple[ServiceVersion, ...]:
         """Those of :meth:`services` that an update may follow: no identity of the owner has revoked them in any way."""
         owner, own, found = self._owner.name, self._owner.identity.public, list[ServiceVersion]()
         for identity in (*await self._inherited(), own):
@@ -127,7 +127,7 @@ class ServiceListing(DataSetChanges):
         # A fork could have the new list without a revocation, and each further question could go to a stale quorum.
         since = self._changes.after(reading.statements.newest(empty.topic).digest)
         try:
-            listed = [each.id for each in await ServiceListing(self._session, since, self._owner).versions(name)]
+            listed = [each.id for each in await ServiceListing(self._session, since, self._owner).unrevoked(name)]
         except UnavailableError as error:
             raise UnavailableError(
                 Reason.NO_QUORUM,
@@ -143,7 +143,7 @@ class ServiceListing(DataSetChanges):
     ) -> None:
         """Withdraw ``ids``, and all versions that are inherited, in no list, or listed before the decided ``new_id``.
 
-        ``ids`` are those of verified manifests. ``seen`` is from :meth:`versions`, in case a stale quorum hides some.
+        ``ids`` are those of verified manifests. ``seen`` is from :meth:`unrevoked`, in case a stale quorum hides any.
         Raises ``NO_QUORUM`` unless that is decided. A missing custodian must not make updates impossible."""
         what, empty = f"the end of the earlier versions of service {name}", self._services(name)
         listed = defaultdict[PublicIdentity, set[str]](set)

@@ -68,7 +68,7 @@ class SoftwareStore:
                 present = await self._require_room(owner, sizes)
             # Rounded, so that repeated calls write the same claim.
             until = (int(self._clock()) + CLAIM_SECONDS) // 3600 * 3600
-            await stored(self._objects.put, f"{folder}/claims/{listed}-{until}", b"claim")
+            await stored(self._objects.put, f"{folder}/claims/{listed}-{until}", b"claim")  # for programs
             await stored(self._objects.put, list_path(owner, listed), data)
             missing = [digest for digest, size in sizes.items() if present.get(block_path(owner, digest)) != size]
             for digest in missing:

@@ -66,7 +66,7 @@ async def seal_data_set(
             written += os.pwrite(descriptor, block[written:], index * BLOCK_BYTES + written)
 
     async with Direct(cores) as threads:
-        await threads.for_each(len(digests), partial(threads.in_thread, seal_block))
+        await threads.for_each(len(digests), lambda index: threads.in_thread(seal_block, index))
     about = replace(
         about,
         layout="folder" if files.listing else "file",

@@ -182,7 +182,7 @@ class Client(methods.ServiceMethods):
         # The coordinator shows only one version.
         shown = [
             Stub(name=SERVICE.name, state="active", manifest_sha256=each.id, replicas=None, key_id="demo", epoch=1)
-            for each in (await self.listing.versions(SERVICE.name))[-1:]
+            for each in (await self.listing.unrevoked(SERVICE.name))[-1:]
         ]
         self._create, self._stored = create, partial(asyncio.sleep, 0, shown)
         await self.service_update("folder", key="demo", until=END, revoke_now=True)
