@@ -22,7 +22,9 @@ run(load("manifest-options"), { parse });
 run(load("manifest-outputs"), { parse });
 run(load("manifest-project"), { parse });
 run(load("manifest-software"), { parse });
-run(load("manifest-private"), { parse }, (v) => v.operation === "reveal" && "the verifier decrypts nothing");
+for (const name of ["manifest-private", "manifest-files"]) {
+  run(load(name), { parse }, (v) => v.operation === "reveal" && "the verifier decrypts nothing");
+}
 
 run(
   load("manifest"),

@@ -26,6 +26,7 @@ from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
+from keyquorum.jobs.privacy import show_file_names
 from keyquorum.jobs.separate_inputs import Apart
 from keyquorum.jobs.software import SoftwarePlan
 from keyquorum.jobs.transfer import upload, waiting
@@ -153,6 +154,8 @@ def prepare(
     whole, private = manifest, b""
     if settings.private:
         manifest, private = conceal(whole, settings.salt, show_software=settings.for_older_nodes)
+        if settings.policy_file_names is not None:
+            manifest = show_file_names(manifest, whole, settings.policy_file_names)
     if new_key is not None:
         manifest = new_key.seal_into(manifest, owner)
         whole = replace(whole, options=replace(whole.options, sealed_key=manifest.options.sealed_key))

@@ -41,6 +41,7 @@ NOT_COVERED: Final = {
     "nonce": "it differs for each run",
     "provenance": "it is a claim about files that are covered, and the job does not get it",
     "no_review": "it only makes custodians refuse a grant with a review, and the job does not get it",
+    "files": "it only repeats the subjects' names, which the worker checks",
     "sealed_key": "it only carries the key of a packed job",
     "apart": "it only says where the files are stored; the worker checks them against the subjects",
     "blocks": "it only says where the software is stored; the worker checks it against the subjects",

@@ -62,11 +62,12 @@ _VALUE: Final = _described(r"[^\x00\ud800-\udfff]{0,4096}", "strings of at most 
 _LEAF_ROOM: Final = 6800  # the bytes of a release's leaf that are left for its ranks and its egress
 _OF_SERVICES: Final = {
     *["architecture", "data", "egress", "env", "packages", "private", "sealed_key", "service", "stream"],
-    *["blocks", "project", "sources"],
+    *["blocks", "files", "project", "sources"],
 }
 _ONLY_READ: Final = {
     **dict.fromkeys(("delegate", "no_review", "pins", "worker_images"), "manifest-0.3"),
     **dict.fromkeys(("private", "version"), "manifest-0.4"),
+    "files": "manifest-0.6",
 }
 """The options that ask nothing of a machine, each with the format that brought it. A worker of an earlier release would
 refuse such a manifest, so the job needs a worker that reads this format. Every other option is a feature of its own."""
@@ -75,6 +76,7 @@ MANIFEST_FORMATS: Final = frozenset(_ONLY_READ.values())
 _PACKAGE: Final = _described("[a-z0-9][a-z0-9-]{0,127}", "names of packages")
 _DIGESTS: Final = _described("[0-9a-f]{64}( [0-9a-f]{64})*", "SHA-256 digests, separated by spaces")
 _IMAGE: Final = _described(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,128}", "names of images in the reference values")
+_FILE: Final = _described(r"[^\x00\ud800-\udfff]{1,4096}", "names of files")
 _MOUNT: Final = _described(r"(/[A-Za-z0-9_][A-Za-z0-9._-]{0,63}){1,8}", "absolute paths, such as /data/cohort")
 
 
@@ -137,6 +139,8 @@ class JobOptions:
     """Who signs in the owner's place."""
     private: Bool = False
     """Whether the command, variables and files are named only in the bundle (:mod:`keyquorum_core.job.private`)."""
+    files: Annotated[tuple[str, ...], texts(_FILE, 4096)] = ()
+    """For a policy that reads them: the names of all files of a private manifest, without their digests."""
     version: Annotated[int, integer(1, 2)] = 1
     """With 2, custodians seal the owner's shares only to one-time keys, and only post-quantum receipts count."""
 
@@ -148,6 +152,8 @@ class JobOptions:
             )
         if not set(self.no_review) <= set(self.data.values()):
             raise MalformedError(Reason.MALFORMED, "job: bad field 'no_review'", expected="digests that are in `data`")
+        if self.files and not self.private:
+            raise MalformedError(Reason.MALFORMED, "job: bad field 'files'", expected="a private manifest")
         if self.service is None:
             if ANYWHERE in self.egress:
                 raise MalformedError(

@@ -106,19 +106,21 @@ def _software(subjects: Iterable[Subject], options: JobOptions) -> set[str]:
 def reveal(manifest: Manifest, data: bytes) -> Manifest:
     """The whole manifest. Its payload is not the signed one, so it gives no job id.
 
-    Raises :class:`RefusedError` (``DIGEST``) unless ``data`` is the signed part, and :class:`MalformedError` for what
-    no public manifest could have either."""
+    Raises :class:`RefusedError` (``DIGEST``) unless ``data`` is the signed part and fits the option ``files``, and
+    :class:`MalformedError` for what no public manifest could have either."""
     signed = Subject(PRIVATE, hashlib.sha256(data).hexdigest())
     if not manifest.options.private or signed not in manifest.subjects:
         raise RefusedError(Reason.DIGEST, "the private part is not the one that the manifest names")
     part = _PrivatePart.parse(data)
     env = {**part.env, **manifest.options.env}
-    options = replace(manifest.options, private=False, env=env, executables=part.executables)
+    options = replace(manifest.options, private=False, files=(), env=env, executables=part.executables)
     if options.service is None:
         options = replace(options, secrets=part.secrets)
     else:
         options = replace(options, service=replace(options.service, secrets=part.secrets))
     subjects = (*part.subjects, *(each for each in manifest.subjects if each != signed))
+    if manifest.options.files and set(manifest.options.files) != {each.name for each in subjects}:
+        raise RefusedError(Reason.DIGEST, "the job has other files than its manifest has shown to the policy")
     return replace(manifest, subjects=subjects, entrypoint=part.entrypoint, options=options)
 
 

@@ -76,13 +76,15 @@ class PolicyEngine:
         self.bundle_version = bundle_version
         self.lists = policies.lists
         """The names of the controlled lists that the policies need."""
+        reading = [policy for policy in policies.policies if ("resource", "unprepared") in policy.paths]
+        self.file_names = sorted({name for each in reading for name in each.texts_beside(("resource", "unprepared"))})
+        """The names of files that the policies spell out. A private manifest can show them, and gives nothing away."""
         self.reads_file_names = frozenset(
             classification
-            for policy in policies.policies
-            if ("resource", "unprepared") in policy.paths
+            for policy in reading
             for classification in policy.equalities.get(("resource", "classification"), (EVERY_CLASSIFICATION,))
         )
-        """The classifications whose jobs need a public manifest."""
+        """The classifications whose jobs must show the names of their files."""
         self._digest_bytes = bytes.fromhex(bundle_digest)
         conditions = (condition for policy in policies.policies for condition in policy.conditions)
         self._places = _Places({path for condition in conditions for path in paths_of(condition.expr)})

@@ -257,12 +257,12 @@ class JobFacts:
             delegate=delegate,
             delegate_issuer=issuer,
             prepared=tuple(prepared),
-            unprepared=tuple({subject.name for subject in manifest.subjects} - prepared),
+            unprepared=tuple(set(manifest.options.files or (each.name for each in manifest.subjects)) - prepared),
             pipelines=tuple(entry.pipeline_sha256 for entry in manifest.provenance),
             columns=tuple(column for entry in manifest.provenance for column in entry.columns),
             epsilon_micro=min(sum(entry.epsilon_micro for entry in manifest.provenance), 2**53 - 1),
             nonce=manifest.nonce,
-            private=manifest.options.private,
+            private=manifest.options.private and not manifest.options.files,
         )
 
     @cached_property

@@ -74,9 +74,12 @@ class Policy:
     @property
     def approvers(self) -> frozenset[str]:
         """The names in the conditions that read who has approved."""
-        reading = [each.expr for each in self.conditions if ("context", "approvals", "by") in paths_of(each.expr)]
-        texts = (each.value for expr in reading for each in walk(expr) if isinstance(each, pst.StringLit))
-        return frozenset(each for each in texts if PRINCIPAL.fullmatch(each))
+        return frozenset(filter(PRINCIPAL.fullmatch, self.texts_beside(("context", "approvals", "by"))))
+
+    def texts_beside(self, path: Path) -> frozenset[str]:
+        """The strings in the conditions that read this place."""
+        reading = [each.expr for each in self.conditions if path in paths_of(each.expr)]
+        return frozenset(each.value for expr in reading for each in walk(expr) if isinstance(each, pst.StringLit))
 
     def __str__(self) -> str:
         return f"{self.effect} {self.id!r}"

@@ -506,6 +506,7 @@ class DescribeResponse(_message.Message):
     SCHEME_FIELD_NUMBER: _builtins.int
     REGIONS_FIELD_NUMBER: _builtins.int
     READS_FILE_NAMES_FIELD_NUMBER: _builtins.int
+    POLICY_FILE_NAMES_FIELD_NUMBER: _builtins.int
     RELEASE_GROUP_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
     LEDGER_DECIDED_AT_FIELD_NUMBER: _builtins.int
@@ -592,6 +593,10 @@ class DescribeResponse(_message.Message):
         """The classifications for which the policy reads the names of files, or "*" for all. At most 1024."""
 
     @_builtins.property
+    def policy_file_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of files that those policies spell out: at most 256, of at most 128 characters."""
+
+    @_builtins.property
     def ledger_vouchers(self) -> _containers.RepeatedCompositeFieldContainer[Global___LedgerVoucher]:
         """The time until which each of the other custodians and witnesses has confirmed it."""
 
@@ -644,6 +649,7 @@ class DescribeResponse(_message.Message):
         scheme: _builtins.str = ...,
         regions: _abc.Iterable[_builtins.str] | None = ...,
         reads_file_names: _abc.Iterable[_builtins.str] | None = ...,
+        policy_file_names: _abc.Iterable[_builtins.str] | None = ...,
         release_group: _builtins.int = ...,
         restored: _builtins.bool = ...,
         ledger_decided_at: _builtins.int = ...,
@@ -667,7 +673,7 @@ class DescribeResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "operator_recovery", b"operator_recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "busy_owners", b"busy_owners", "card", b"card", "cluster", b"cluster", "crashing_tasks", b"crashing_tasks", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "reads_file_names", b"reads_file_names", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "releases_per_owner_per_hour", b"releases_per_owner_per_hour", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "busy_owners", b"busy_owners", "card", b"card", "cluster", b"cluster", "crashing_tasks", b"crashing_tasks", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_file_names", b"policy_file_names", "policy_version", b"policy_version", "quarantines", b"quarantines", "reads_file_names", b"reads_file_names", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "releases_per_owner_per_hour", b"releases_per_owner_per_hour", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

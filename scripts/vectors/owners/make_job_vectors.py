@@ -146,6 +146,34 @@ def manifest_project() -> None:
     write("manifest-project", "The option project; docs/spec/manifest.md", vectors)
 
 
+def manifest_files() -> None:
+    whole = example_manifest(identity("alice"))
+    signed, part = conceal(whole, fixed("salt").hex())
+    tree, names = json.loads(m.payload(signed)), [each.name for each in whole.subjects]
+
+    def showing(files: list[str], manifest: Any = tree) -> bytes:
+        return jcs.dumps(manifest | {"predicate": manifest["predicate"] | {"files": files}})
+
+    cases = {
+        "a private manifest that shows its files' names": (data := showing(names)),
+        "no names": showing([]),
+        "a name twice": showing([names[0], *names]),
+        "a public manifest": showing(names, json.loads(m.payload(whole))),
+    }
+    vectors: list[Vector] = [
+        {"name": name, "operation": "parse", "payload": b64(each), "expect": "MALFORMED"}
+        for name, each in cases.items()
+    ]
+    vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
+    shown = {"all names": names, "a name is hidden": names[1:], "a name is invented": [*names, "zz"]}
+    vectors += (
+        {"name": name, "operation": "reveal", "payload": b64(showing(files)), "private": b64(part), "expect": "DIGEST"}
+        for name, files in shown.items()
+    )
+    vectors[len(cases)] |= {"expect": "ok", "whole_sha256": m.subject(m.payload(whole)).hex()}
+    write("manifest-files", "The option files; docs/spec/manifest.md", vectors)
+
+
 def manifest_software() -> None:
     index, registry = "https://pypi.org/simple", "http://127.0.0.1:5000"
     options = JobOptions(packages="python-3.13", architecture="x86_64", blocks="0a" * 16, sources=(registry, index))
@@ -758,6 +786,7 @@ if __name__ == "__main__":
     make_named(
         manifest,
         manifest_blake3,
+        manifest_files,
         manifest_gpus,
         manifest_options,
         manifest_outputs,

@@ -94,3 +94,29 @@ def test_a_policy_that_reads_names_needs_the_owners_wish_for_a_public_manifest(r
             client.result(submitted.id).close()
         assert submitted.job.concealed is None
     eventually(lambda: not is_refused(), "the custodians state their old policy")
+
+
+def test_a_policy_that_lists_the_files_sees_only_their_names(running, tmp_path):
+    allowed = '["main.py", "other.py"].containsAll(resource.unprepared)'
+    rule = f'@id("listed") forbid(principal, action, resource is Job) unless {{ {allowed} }};'
+    settings = f'classification = "research"\nregions = ["eu"]\nentrypoint = "python main.py {MARK}"\n'
+    folder = write(tmp_path / "job", {"job.toml": settings, "main.py": f"print('{MARK}')"})
+    (extra := shutil.copytree(folder, tmp_path / "extra")).joinpath(MARK).touch()
+
+    def is_refused():
+        with running.connect() as client:
+            try:
+                client.cancel(client.submit(extra, key=running.key).id)
+            except keyquorum.RefusedError as error:
+                return f"files that it does not list, such as {MARK}" in str(error)
+        return False
+
+    with deciding(running, operator_of(running), rule, *(name for name, _ in running.layout.custodians)):
+        eventually(is_refused, "the custodians state their new policy")
+        with running.connect() as client:
+            submitted = client.submit(folder, key=running.key)
+            with client.result(submitted.id) as result:
+                assert result.log == f"{MARK}\n".encode()
+    signed = submitted.job.concealed
+    assert (signed.options.files, [each.name for each in signed.subjects]) == (("main.py",), [".keyquorum-manifest"])
+    eventually(lambda: not is_refused(), "the custodians state their old policy")

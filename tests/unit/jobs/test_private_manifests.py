@@ -18,7 +18,7 @@ from tests.support.ceremonies import refused
 from tests.support.samples import signed_vectors
 from tests.support.samples.marks import forms_of
 
-VECTORS = signed_vectors.load("manifest-private")["vectors"]
+VECTORS = [each for name in ("manifest-private", "manifest-files") for each in signed_vectors.load(name)["vectors"]]
 PINNED = "70ae34f79a7da439ad122ec95e36039d6e27ba98d9c4c086792461a55373d17d"
 MARK = "TAKEOVER_OF_ACME"
 DIGEST = hashlib.sha256(MARK.encode()).hexdigest()

@@ -64,6 +64,7 @@ const OPTIONS = {
   project: is.oneOf(true),
   outputs: is.object({ paths: byOutput(path), keys: is.list(is.base64(1, 2048), 1, 128) }),
   private: is.oneOf(true),
+  files: is.sorted(is.text, 1, 4096),
   version: is.oneOf(2),
   executables: is.digest,
   sealed_key: is.base64(1, 256 * KiB),
@@ -93,6 +94,7 @@ export function parseManifest(payload) {
   need(predicate.apart || subject.every((each) => each.digest.sha256), "MALFORMED", "BLAKE3 needs the option apart");
   const { gpus, gpu_model: gpuModel, gpu_memory_gb: gpuMemory } = predicate.resources;
   need(gpus > 0 || !(gpuModel || gpuMemory), "MALFORMED", "a job without GPUs chooses a GPU");
+  need(predicate.private || !predicate.files, "MALFORMED", "a public manifest has the option files");
   if (predicate.private) {
     const hasVariables = Object.keys(predicate.env ?? {}).some((name) => !/^KEYQUORUM_ARRAY_(INDEX|SIZE)$/.test(name));
     const shown = hasVariables || predicate.secrets || predicate.executables;

@@ -202,6 +202,8 @@ class JobSettings:
     manifest public, which [some policies and grants need](../spec/manifest.md#private-manifests). Default: private."""
     salt: str = ""
     """The salt of the manifest's private part, if it may not be random."""
+    policy_file_names: frozenset[str] | None = None
+    """If the policy reads the names of files: those that it spells out, which a private manifest may show."""
     for_older_nodes: bool = False
     """Whether the cluster may have nodes of release 0.5, which need software in their own form."""
     known_data: Mapping[str, str] = field(default_factory=dict)

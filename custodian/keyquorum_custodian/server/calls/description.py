@@ -146,6 +146,7 @@ def _describe(
     engine = node.bulletins.last(policy_kind(node.gate.checks.policy.role))
     return pb.DescribeResponse(
         reads_file_names=sorted(engine.reads_file_names)[:1024] if engine else (),
+        policy_file_names=[name for name in engine.file_names if len(name) <= 128][:256] if engine else (),
         regions=sorted({each.region for each in inventory.machines.values()})[:1024] if inventory else (),
         release_group=MAX_GROUP,
         releases_per_owner_per_hour=node.config.releases_per_owner_per_hour,
