@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ctypes
 import mmap
-import os
 from contextlib import suppress
 from typing import Final
 
@@ -19,6 +18,7 @@ _MADV_COLLAPSE: Final = 25
 _libc = ctypes.CDLL(None)
 _libc.mmap.restype = ctypes.c_void_p
 _libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long)
+_libc.fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_long, ctypes.c_long)
 
 
 def prefer_huge_pages(path: str, start: int, stop: int, size: int) -> None:
@@ -31,7 +31,9 @@ def prefer_huge_pages(path: str, start: int, stop: int, size: int) -> None:
     length = len(pages) * HUGE_PAGE
     with suppress(OSError), open(path, "r+b", buffering=0) as file, mmap.mmap(-1, length + HUGE_PAGE) as room:
         for page in pages:  # the kernel skips a huge page that is empty, or ends after the file
-            os.posix_fallocate(file.fileno(), page + HUGE_PAGE - 1, 1)
+            # On a ramfs, posix_fallocate would write a zero, perhaps over a byte that another thread has just written.
+            if _libc.fallocate(file.fileno(), 0, page + HUGE_PAGE - 1, 1):
+                return
         address = ctypes.addressof(ctypes.c_char.from_buffer(room))
         skipped = -address % HUGE_PAGE  # Python's mmap cannot choose an aligned address
         aligned = address + skipped
