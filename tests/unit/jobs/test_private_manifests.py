@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from keyquorum.jobs.privacy import show_file_names
+from keyquorum.sharing.approvals.requests import code_lines
 from keyquorum_core.errors import Reason
 from keyquorum_core.job import manifest as m
 from keyquorum_core.job.artifact import EncryptingWriter
@@ -105,3 +107,15 @@ def test_the_private_part_is_found_in_its_bundle(names):
         assert find_private(key, sink, b"bound") == PRIVATE.encode()
     else:
         refused(Reason.BUNDLE, find_private, key, sink, b"bound")
+
+
+@pytest.mark.parametrize("kind", OPTIONS)
+def test_approvers_who_see_the_names_of_files_are_told_that_they_see_no_code(kind):
+    whole = example(OPTIONS[kind])
+    signed, part = conceal(whole)
+    listed = show_file_names(signed, whole, frozenset(each.name for each in whole.subjects))
+    assert reveal(m.parse(m.payload(listed)), part) == whole
+    shown = "\n".join(code_lines(listed))
+    assert MARK in shown
+    assert "You see its files' names, but not which code it runs." in shown
+    assert "You cannot see which command, variables and files" in "\n".join(code_lines(signed))

@@ -148,7 +148,9 @@ def code_lines(job: manifests.Manifest) -> tuple[str, ...]:
     lines += [f"  prepared, as the asker says: {write_members(each)!r}" for each in job.provenance]
     lines += [f"  {name}: {value!r}" for name, value in write_given(job.options).items() if name not in _IN_WORDS]
     lines.append(f"  command: {shlex.join(job.entrypoint)!r}")
-    if job.options.private:
+    if job.options.files:
+        lines.append("  WARNING: the manifest is private. You see its files' names, but not which code it runs.")
+    elif job.options.private:
         lines.append("  WARNING: the manifest is private. You cannot see which command, variables and files it has.")
     if job.options.service is None:
         lines.append(f"  resources: {job.resources}")
