@@ -108,29 +108,33 @@ class ArrayFolder(JobFolder):
 async def submit_all(
     whole: ArrayFolder,
     indexes: tuple[int, ...],
-    submit: Callable[[ArrayFolder, dict[str, str]], Awaitable[SubmittedJob]],
+    submit: Callable[[ArrayFolder, dict[str, str], bool], Awaitable[SubmittedJob]],
     opened: Callable[[str], Awaitable[tuple[OpenedJob, DerivedKey]]],
+    *,
+    rerun_failed: bool,
 ) -> dict[int, SubmittedJob]:
-    """Call ``submit`` with the variables of each index. After an error, no more jobs are submitted.
+    """Call ``submit`` with the variables of each index, and whether to rerun it. After an error, no more are submitted.
 
     ``opened`` gives a job's documents, with the whole manifest, and its key."""
     done: dict[int, SubmittedJob] = {}
     errors: list[KeyquorumError] = []
-    pending = iter(indexes)
+    first = min(indexes)
 
-    async def one(folder: ArrayFolder, index: int) -> None:
-        done[index] = await submit(folder, {ARRAY_INDEX: str(index), ARRAY_SIZE: str(len(indexes))})
+    async def one(folder: ArrayFolder, index: int, rerun: bool) -> None:
+        done[index] = await submit(folder, {ARRAY_INDEX: str(index), ARRAY_SIZE: str(len(indexes))}, rerun)
 
     async def work(folder: ArrayFolder) -> None:
         while not errors and (index := next(pending, None)) is not None:
             try:
-                await one(folder, index)
+                await one(folder, index, rerun_failed)
             except KeyquorumError as error:
                 errors.append(error)
 
-    await one(whole, next(pending))
+    # The job that uploaded the folder identifies the array. So a rerun of the first index refers to that job, too.
+    await one(whole, first, rerun=False)
+    pending = (index for index in indexes if index != first or (rerun_failed and done[first].job.final))
     try:
-        shared = whole.uploaded_by(*await opened(done[indexes[0]].id))
+        shared = whole.uploaded_by(*await opened(done[first].id))
     except KeyquorumError as error:
         errors.append(error)
     else:

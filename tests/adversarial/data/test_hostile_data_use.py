@@ -118,13 +118,13 @@ def test_a_job_whose_outputs_are_limited_cannot_signal_by_the_blocks_that_it_rea
     refused(Reason.GRANT, supply, scene.grant(outputs={"mean": 8}))
 
 
-def test_data_that_does_not_fit_into_the_scratch_space_is_not_downloaded(scene):
+def test_data_that_does_not_fit_into_the_scratch_space_is_not_downloaded(scene, tmp_path):
     header = scene.sealed(body_size=1 << 40)
     supplied = SimpleNamespace(data=[DataInput(header.encoded, scene.grant(header))])
     data = JobData(SimpleNamespace(link=SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=supplied))))
     documents = SimpleNamespace(job_id="j", manifest=scene.job(header))
     asyncio.run(data.parts(documents))
-    folder = SimpleNamespace(free_bytes=lambda: 1 << 39)
+    folder = SimpleNamespace(path=tmp_path, free_bytes=lambda: 1 << 39)
     refused(Reason.STORAGE, asyncio.run, data.decrypt(documents, folder, None, None, None))
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from keyquorum.jobs.software import SoftwarePlan
 from keyquorum.services.folder import read_service
 from keyquorum.services.methods import _pack
 from keyquorum_core.errors import Reason
@@ -31,7 +32,8 @@ def test_the_key_of_a_service_opens_for_no_other_job(scene, tmp_path):
     folder = describe(tmp_path / "service", "web")
     settings = folder / "service.toml"
     settings.write_text(settings.read_text().replace('"eu"', '"CH"'))
-    service = peek_manifest(_pack(read_service(folder), scene.to, scene.committee.owner, START, START + 60)[0])
+    envelope, _ = _pack(read_service(folder), SoftwarePlan(), scene.to, scene.committee.owner, START, START + 60)
+    service = peek_manifest(envelope)
     scene.refuses(job_with(scene, service.options.sealed_key, classification="research"), Reason.WRONG_JOB)
 
 

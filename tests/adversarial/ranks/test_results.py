@@ -17,7 +17,14 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.manifest import ArtifactDigest, KeyCommitment, ResultStatement, open_result, sign_manifest
+from keyquorum_core.job.manifest import (
+    ArtifactDigest,
+    KeyCommitment,
+    Resources,
+    ResultStatement,
+    open_result,
+    sign_manifest,
+)
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.release.key_request import peek_request
@@ -25,6 +32,7 @@ from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_gpu_worker.jobs.attempt.ranks.execution import RankExecution
 from keyquorum_gpu_worker.jobs.attempt.ranks.parts import end_of
 from keyquorum_gpu_worker.jobs.outcome import JobOutcome
+from keyquorum_gpu_worker.machine.shares import whole_machine
 from keyquorum_gpu_worker.sandbox.runner import JobRun
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import committee_with_key
@@ -120,10 +128,10 @@ async def end_under_limits(failing):
         end.log = bytearray(b"" if rank in failing else b"The log is withheld.\n")
         return end
 
-    around = SimpleNamespace(log_bytes=1 << 20, link=None, waits=lambda *_: None)
-    manifest = SimpleNamespace(options=JobOptions(nodes=4), resources=SimpleNamespace(output_mib=1))
+    around = SimpleNamespace(machine=whole_machine(Path()), log_bytes=1 << 20, link=None, waits=lambda *_: None)
+    manifest = SimpleNamespace(options=JobOptions(nodes=4), resources=Resources(output_mib=1))
     meeting = SimpleNamespace(rank=0, told=nothing)
-    limited, end = SimpleNamespace(granted=True, restricted=True, limits={"mean": 8}), ending(0)
+    limited, end = SimpleNamespace(granted=True, restricted=True, limits={"mean": 8}, reviewers=()), ending(0)
     execution = RankExecution(meeting, around, SimpleNamespace(manifest=manifest), None, end, *[None] * 4, limited)
     execution._begun, execution._parts.fetch_expiries, execution._parts.fetch_outputs = True, nothing, nothing
     for rank in (1, 2, 3):
@@ -142,8 +150,10 @@ async def nothing(*_):
 
 
 def reviewed_rank(rank, end):
-    around = SimpleNamespace(log_bytes=1 << 20, link=None, waits=lambda *_: None, draining=lambda: True)
-    manifest = SimpleNamespace(options=JobOptions(nodes=3), resources=SimpleNamespace(output_mib=1))
+    around = SimpleNamespace(
+        machine=whole_machine(Path()), log_bytes=1 << 20, link=None, waits=lambda *_: None, draining=lambda: True
+    )
+    manifest = SimpleNamespace(options=JobOptions(nodes=3), resources=Resources(output_mib=1))
     meeting, beat = SimpleNamespace(rank=rank, told=nothing, failed=True), SimpleNamespace(cancelled=False)
     data = SimpleNamespace(granted=True, restricted=True, limits=None, reviewers=("clinic",))
     execution = RankExecution(meeting, around, SimpleNamespace(manifest=manifest), None, end, beat, *[None] * 3, data)

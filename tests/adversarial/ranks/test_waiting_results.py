@@ -28,11 +28,12 @@ class Refusing:
     """A rank whose files do not match the manifest. It ends before it decrypts the data sets."""
 
     last_checkpoint = None
+    data_sets = ()
 
     def __init__(self, meeting, *_):
         self._meeting = meeting
 
-    async def run(self, files):
+    async def run(self, files, time_spent):
         await self._meeting.agreed()
         return {}
 
@@ -40,8 +41,8 @@ class Refusing:
 class WithoutRoom(Refusing):
     """A rank that has no result, and can only report an error. The coordinator can keep that waiting, too."""
 
-    async def run(self, files):
-        await super().run(files)
+    async def run(self, files, time_spent):
+        await super().run(files, time_spent)
         raise UnavailableError(Reason.STORAGE, "the scratch folder is too small")
 
 

@@ -252,6 +252,16 @@ def test_an_array_is_followed_and_cancelled_as_a_whole(running, client, job, cap
     refused(Reason.MALFORMED, client.array, client.submit(job, **IDLE))
 
 
+def test_an_array_stays_one_when_its_first_job_is_rerun(client, job):
+    options = {**IDLE, "idempotency_key": "one array", "rerun_failed": True}
+    first = client.submit_array(job, "0,1", **options)
+    client.cancel(first[0])
+    second = client.submit_array(job, "1,0", **options)
+    assert (second[0].id != first[0].id, second[1].id) == (True, first[1].id)
+    cancelled = {index: (member.id, member.state) for index, member in client.cancel_array(second[0]).items()}
+    assert cancelled == {index: (member.id, "cancelled") for index, member in second.items()}
+
+
 @pytest.mark.parametrize(
     ("cause", "key", "state"),
     [(KeyboardInterrupt, "ctrl-c", "cancelled"), (SystemExit, None, "cancelled"), (SystemExit, "evicted", "ready")],

@@ -94,6 +94,7 @@ def test_an_unlocked_file_does_all_that_its_keys_do_and_gives_none_out(file):
     assert refusal(keys.recipient_for, "MLKEM768_X25519+other") is Reason.RECIPIENT
     assert open_name(seal_name("a name", keys.identity, "job"), REAL.identity, "job") == "a name"
     assert keys.identity.resume_key(b"state") == REAL.identity.resume_key(b"state")
+    assert keys.identity.content_tag(b"labels", "key", b"id") == REAL.identity.content_tag(b"labels", "key", b"id")
     assert refusal(keys.identity.seeds) is Reason.PASSPHRASE
     assert refusal(keys.identity.line.ask, b"seeds") is Reason.UNSUPPORTED
     assert refusal(unlock, file, "operator", None, None) is Reason.ROLE

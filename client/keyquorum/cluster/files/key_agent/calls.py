@@ -124,6 +124,9 @@ class _AgentIdentity(Identity):
     def resume_key(self, state: bytes) -> bytes:
         return self.line.require(b"resume-key", state)[0]
 
+    def content_tag(self, labels: bytes, key_id: str, content_digest: bytes) -> bytes:
+        return self.line.require(b"content-tag", labels, key_id.encode(), content_digest)[0]
+
 
 class _AgentRecipient(RecipientKey):
     line: _Line

@@ -105,6 +105,8 @@ class _KeyAgent:
                 return (keys.identity.job_name_key(job_id),)
             case [b"resume-key", state]:
                 return (keys.identity.resume_key(state),)
+            case [b"content-tag", labels, key_id, digest]:
+                return (keys.identity.content_tag(labels, key_id.decode(errors="replace"), digest),)
             case [b"lock"]:
                 os.kill(self._process, signal.SIGTERM)
                 select.select([self._gone], [], [])
