@@ -20,7 +20,7 @@ DEFENCES = {
         27, ServiceValue.effect, "self.signer is not None", "False", "transfer forge_services"
     ),
     "an heir moves no grant": (
-        1669, DataSetValue._inherited, "else set()", "else set(previous.grants)",
+        1669, DataSetValue.effect, "inherited.get(digest, ())", "set().union(*inherited.values())",
         "forge_grants transfer remove forge_grants",
     ),
     "an entry must be true": (
@@ -65,5 +65,5 @@ DEFENCES = {
         81, walk_previous_owners, "of_any_heir=True))", "of_any_heir=True))[:1]", "grant transfer transfer remove"
     ),
     "a thief's rights stop": (2, Names.require_signature, "step.by_operators", "False", "grant transfer"),
-    "a member lists no grant": (0, DataSetValue.effect, "self.grants and", "False and", "team grant member_signs"),
+    "a member lists no grant": (0, DataSetValue._check_member, "if grants and", "if 0 and", "team grant member_signs"),
 }  # fmt: skip

@@ -10,6 +10,7 @@ from keyquorum.data.key_requests import make_request
 from keyquorum.jobs import submit
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.packed.packing import PackedJob, pack
+from keyquorum.jobs.software import SoftwarePlan
 from keyquorum.services.folder import read_service
 from keyquorum.services.methods import _pack
 from keyquorum_core.datasets.header import DataSetHeader
@@ -76,5 +77,5 @@ async def test_each_job_of_a_member_has_its_own_digest(site, monkeypatch):
 def test_each_service_has_its_own_digest(site, tmp_path):
     committee, to = site
     folder, now = read_service(describe(tmp_path / "service", "web")), int(committee.clock())
-    made = [peek_manifest(_pack(folder, to, committee.owner, now, now + 3600)[0]) for _ in range(2)]
+    made = [peek_manifest(_pack(folder, SoftwarePlan(), to, committee.owner, now, now + 3600)[0]) for _ in range(2)]
     assert len({DataSetHeader.open(each.options.sealed_key).digest for each in made}) == 2

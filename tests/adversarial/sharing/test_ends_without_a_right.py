@@ -5,6 +5,7 @@ import time
 import pytest
 
 from keyquorum.data.storage_methods import Store
+from keyquorum.jobs.software import SoftwarePlan
 from keyquorum.services.methods import _pack, _read
 from keyquorum_coordinator.services.tables import ServiceRow
 from keyquorum_core.changes.owners import DataSetValue, Withdrawal
@@ -70,9 +71,8 @@ async def test_another_list_ends_no_grant(scene, tmp_path, other):
 async def test_a_strangers_service_takes_no_name_from_the_owners(scene, tmp_path):
     stranger, now, model = Owners(scene).new("alice"), int(time.time()), describe(tmp_path / "model", "model")
     async with connect(scene) as client:
-        packed = _pack(
-            await _read(client._session, model, None), await client.key_export("key-1"), stranger, now, now + 999
-        )
+        folder, to = await _read(client._session, model, None), await client.key_export("key-1")
+        packed = _pack(folder, SoftwarePlan(), to, stranger, now, now + 999)
         request = pb.CreateServiceRequest(manifest=packed[0], bundle=packed[1])
         connection = client._session.connection("owner")
         await fails(Reason.UNKNOWN_OWNER, connection.unary(ServicesStub(connection.channel).Create, request))

@@ -7,7 +7,6 @@ changes. Headers and manifests have stand-ins, and every epoch is recoverable.
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from types import SimpleNamespace as Stub
 
 from keyquorum.services import methods
@@ -172,7 +171,7 @@ class Client(methods.ServiceMethods):
             changes=lambda _: cluster,
         )
         self.listing = ServiceListing(self._session, cluster, keys)
-        self._stored = partial(asyncio.sleep, 0, [])
+        self._stored = lambda *_: asyncio.sleep(0, [])
 
     async def update(self, service) -> None:
         async def create(*_, **__):
@@ -184,5 +183,5 @@ class Client(methods.ServiceMethods):
             Stub(name=SERVICE.name, state="active", manifest_sha256=each.id, replicas=None, key_id="demo", epoch=1)
             for each in (await self.listing.unrevoked(SERVICE.name))[-1:]
         ]
-        self._create, self._stored = create, partial(asyncio.sleep, 0, shown)
+        self._create, self._stored = create, lambda *_: asyncio.sleep(0, shown)
         await self.service_update("folder", key="demo", until=END, revoke_now=True)
