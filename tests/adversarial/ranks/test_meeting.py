@@ -201,7 +201,9 @@ async def test_a_broken_link_ends_the_attempt():
 async def test_a_grant_withholds_which_ranks_were_silent(restricted):
     async with running(Board()) as (first, _):
         first.around.log_bytes, first.around.waits = 1 << 20, lambda *_: None
-        RankExecution(first.meeting, first.around, DOCUMENTS, *[None] * 6, SimpleNamespace(restricted=restricted))
+        RankExecution(
+            first.meeting, first.around, DOCUMENTS, *[None] * 6, SimpleNamespace(restricted=restricted, reviewers=())
+        )
         first.meeting.network.why = "nothing from rank 1"
         await until(lambda: first.lease.over)
         assert ("rank 1" in str(first.lease.why)) is not restricted

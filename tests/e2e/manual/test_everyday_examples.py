@@ -82,6 +82,8 @@ def user(tmp_path_factory):
         newcomer.write_job("no-region", settings="")
         (newcomer.folder / "password.txt").write_text("sesame")
         (newcomer.folder / "prices.csv").write_text("gold,2400\n")
+        (newcomer.folder / "model").mkdir()
+        (newcomer.folder / "model/weights").write_text("0.5")
         yield newcomer
 
 

@@ -31,6 +31,7 @@ LINES = {
     "job submit --not-before": (SUBMIT,),
     "job submit --expires": (SUBMIT,),
     "job submit --array": (SUBMIT, "1,5,7", "0-20:5"),
+    "job usage --since": ("",),
     "job pack --expires": ("job --to demo.kqpub --region eu --out NEW --job-key NEW.key",),
     "grant create --expires": ("cohort --to hospital --decrypt",),
     "service create --expires": ("service --key demo",),

@@ -483,19 +483,17 @@ def test_the_model_server(running, client, tmp_path, monkeypatch):
         assert not Path("/dev/shm/files").exists()
 
 
-@pytest.mark.sampled(1)
 @confined
-@pytest.mark.parametrize("size", [0, 3 << 20], ids=["in the bundle", "as a data set"])
-def test_a_service_gets_its_requirements_and_the_agent_tells_how_it_ended(running, client, tmp_path, monkeypatch, size):
+def test_a_service_gets_its_requirements_and_the_agent_tells_how_it_ended(running, client, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    wheel(tmp_path / "index", "solver", {"solver.py": "STATUS = 7", "table": bytes(size)})
+    wheel(tmp_path / "index", "solver", {"solver.py": "STATUS = 7", "table": bytes(3 << 20)})
     files = {
         "requirements.txt": f"--no-index\n--find-links {tmp_path}/index\nsolver",
         "main.py": "import solver; print('private'); raise SystemExit(solver.STATUS)",
     }
     before = len(client.data_sets())
     made = create(client, tmp_path, "with-packages", 'entrypoint = "python main.py"', files=files)
-    assert len(client.data_sets()) - before == bool(size)
+    assert len(client.data_sets()) == before
     with Agent(running.layout, "exec", made) as agent:
         agent.ends(7, "keyquorum service logs")
         assert json.loads(agent.line("command ended"))["status"] == 7

@@ -10,11 +10,13 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import RefusedError
+from keyquorum_core.job.manifest import Resources
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.ranks import attempt_context
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.jobs.attempt.ranks import meeting
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop
+from keyquorum_gpu_worker.machine.shares import MachinePart
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.unverified import as_unverified
 
@@ -23,7 +25,7 @@ JOB_KEY = DerivedKey(bytes(32), b"the owner has this key".ljust(32), b"")
 LEASE = 5
 DOCUMENTS = SimpleNamespace(
     job_id=JOB,
-    manifest=SimpleNamespace(options=JobOptions(nodes=2), resources=SimpleNamespace(output_mib=1), not_after=0),
+    manifest=SimpleNamespace(options=JobOptions(nodes=2), resources=Resources(output_mib=1), not_after=0),
 )
 
 
@@ -67,7 +69,11 @@ class Board:
 class Rank:
     def __init__(self, board, seat, keys=lambda ranks: [key_of(ranks)], inputs=b""):
         self.around = SimpleNamespace(
-            link=board, provider=SimpleNamespace(network=None), lease_clock=lambda: board.now, draining=lambda: False
+            link=board,
+            provider=SimpleNamespace(network=None),
+            lease_clock=lambda: board.now,
+            draining=lambda: False,
+            machine=MachinePart(),
         )
         self.stop, self._keys, self._inputs = Stop(), keys, inputs
         job = as_unverified(pb.Job(rank=int(seat[0]), seat=seat))
