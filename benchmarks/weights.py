@@ -17,6 +17,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import keyquorum
@@ -45,7 +46,7 @@ print(time.time(), pages * 4096)
 _PEER_WRITES = """
 import sys, tensorizer, torch
 count, size = map(int, sys.argv[1:])
-piece = min(size, 64 << 20) // 4
+piece = min(max(size, count * size // 1000), 64 << 20) // 4  # its index has no room for 50,000 tensors
 secret = tensorizer.EncryptionParams.random()
 open("peer.key", "wb").write(secret.key)
 file = tensorizer.TensorSerializer("peer.tensors", encryption=secret)
@@ -83,6 +84,7 @@ def measure(scratch: Path) -> dict[str, object]:
 
 
 def _measure_shape(client: keyquorum.Client, scratch: Path, count: int, size: int) -> dict[str, object]:
+    median = partial(_median, rounds=1 if count * size > 4 << 30 or count > 1000 else _ROUNDS)
     timings = {"peer": _peer(scratch, count, size)}
     (model := scratch / "model").mkdir()
     block = os.urandom(min(size, 4 << 20))
@@ -90,7 +92,7 @@ def _measure_shape(client: keyquorum.Client, scratch: Path, count: int, size: in
         with (model / str(number)).open("wb") as file:
             file.writelines(block for _ in range(size // len(block)))
     os.sync()
-    timings["floor"] = _median(lambda: _copy_into_memory(model))
+    timings["floor"] = median(lambda: _copy_into_memory(model))
     client.data_push(model, key="bench", name="model", classification="research")
     shutil.rmtree(model)
     os.sync()
@@ -114,8 +116,8 @@ def _measure_shape(client: keyquorum.Client, scratch: Path, count: int, size: in
         return float(loaded_at) - began, _cpu_seconds() - cpu
 
     empty, total = _median(lambda: job(0)), count * size
-    ours = {"streamed": _median(lambda: job(total, stream=True)), "first_job": job(total)}
-    ours["cached"] = _median(lambda: job(total))
+    ours = {"streamed": median(lambda: job(total, stream=True)), "first_job": job(total)}
+    ours["cached"] = median(lambda: job(total))
     client.data_remove("model")
     timings |= {name: (seconds - empty[0], cpu - empty[1]) for name, (seconds, cpu) in ours.items()}
     peer = timings["peer"][0]
@@ -148,8 +150,8 @@ def _copy_into_memory(model: Path) -> Timing:
         return time.time() - began, _cpu_seconds() - cpu
 
 
-def _median(timed: Callable[[], Timing]) -> Timing:
-    seconds, cpu = zip(*(timed() for _ in range(_ROUNDS)), strict=True)
+def _median(timed: Callable[[], Timing], rounds: int = _ROUNDS) -> Timing:
+    seconds, cpu = zip(*(timed() for _ in range(rounds)), strict=True)
     return statistics.median(seconds), statistics.median(cpu)
 
 

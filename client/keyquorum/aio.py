@@ -29,9 +29,9 @@ from keyquorum._async_methods import AsyncMethods
 from keyquorum.cluster.arguments import Duration, JobId, job_id_of, seconds
 from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.files.profiles import find_profile, has_joined
+from keyquorum.cluster.guards import GuardedJobs
 from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.session import CONFIRM_GRACE, Session
-from keyquorum.jobs.guards import GuardedJobs
 from keyquorum.secrets.defaults import DEFAULT_NAME
 from keyquorum_core.errors import KeyquorumError
 

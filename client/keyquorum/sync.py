@@ -21,9 +21,9 @@ from keyquorum.aio import AsyncClient, present_profile
 from keyquorum.cluster.arguments import Duration, JobId, job_id_of, seconds
 from keyquorum.cluster.connection import check_process
 from keyquorum.cluster.files.keyfiles import PassphraseSource
+from keyquorum.cluster.guards import before_sigterm
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import CONFIRM_GRACE
-from keyquorum.jobs.guards import before_sigterm
 from keyquorum.secrets.defaults import DEFAULT_NAME
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_runtime.tls.caller_tls import renewals_ended

@@ -192,6 +192,31 @@ def _streaming() -> str:
     return table(columns, [cells(store, part) for store, part in stores.items()])
 
 
+def _weights() -> str:
+    def cells(shape: str, way: str, what: str, bound: float | None) -> Row:
+        found = _get(f"weights/{shape}/{way}")
+        ratio = Target(bound).cells(found["ratio"], "") if bound else (_amount(found["ratio"]), "")
+        return shape if way == "peer" else "", what, _amount(found["s"], "s"), _amount(found["cpu_s"], "s"), *ratio
+
+    ways = (
+        ("peer", "the tensorizer", None),
+        ("floor", "`cp` into memory", None),
+        ("cached", "from the worker's cache", 1.0),
+        ("first_job", "the first job", 1.3),
+        ("streamed", "streamed", 1.0),
+    )
+    rows = [cells(shape, *way) for shape in ("200 MiB", "2 GiB", "10 GiB", "50,000 files") for way in ways]
+    return table(("weights", "", "time", "CPU time", "ratio", "target"), rows)
+
+
+def _outputs() -> str:
+    return _measured(
+        _row("bytes through the owner's machine", _get("outputs/output/bytes_at_home") / 1024, "KiB", Target(1024)),
+        _row("time on the worker, relative to a result", _get("outputs/ratio_on_the_worker"), "", Target(1)),
+        _row("time until the owner is done, relative to a result", _get("outputs/ratio"), "", Target(1)),
+    )
+
+
 def _transfers() -> str:
     transfers = {
         "`data push` to S3, relative to MinIO's client": "s3.push",
@@ -376,6 +401,8 @@ _PAGES = {
         _executors,
         _long_loops,
         _jobs,
+        _weights,
+        _outputs,
         _streaming,
         _transfers,
         _gateway,

@@ -17,6 +17,7 @@
 - ``files``: reads and writes files on the user's machine
 - ``arguments``: converts the arguments of the client's methods
 - ``closing``: coroutines that are also context managers
+- ``guards``: the jobs that must not outlive their caller
 - ``progress``: progress reports of long operations
 - ``inheritance``: what the caller has inherited
 - ``team``: a team's identity and delegates

@@ -10,7 +10,6 @@
 - ``watching``: follows a job's events
 - ``wait_reasons``: logs what a job or a submit waits for
 - ``cancelling``: makes custodians refuse a cancelled job
-- ``guards``: the jobs that must not outlive their caller
 - ``checkpoints``: fetches the checkpoint of a job that did not complete, and gives it to a new job
 - ``outputs``: asks for a job's outputs as data sets, and signs their headers
 - ``queue``: priorities, and the list of jobs
