@@ -83,6 +83,7 @@ def test_every_member_of_a_manifest_is_covered_or_has_a_reason():
         "apart",
         "blocks",
         "sources",
+        "files",
         "folder_of",
         "delegate",
         "no_review",
